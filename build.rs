@@ -19,7 +19,8 @@ fn git(arguments: &[&str]) -> Option<String> {
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     let branch = git(&["symbolic-ref", "--quiet", "HEAD"]);
-    // The reflog covers a packed branch, which has no file of its own. Watching a missing file would rebuild every time.
+    // The reflog covers a packed branch, which has no file of its own. Watching a missing file
+    // would rebuild every time.
     for name in ["HEAD", "logs/HEAD"].into_iter().chain(branch.as_deref()) {
         if let Some(file) =
             git(&["rev-parse", "--git-path", name]).filter(|file| Path::new(file).exists())

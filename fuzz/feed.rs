@@ -1,6 +1,7 @@
 //! Sends a fuzz input to a running server, through one of its network interfaces.
 //!
-//! Used by the fuzzer (`main.rs`) and by the test that repeats what it has found (`tests/it/fuzz.rs`).
+//! Used by the fuzzer (`main.rs`) and by the test that repeats what it has found
+//! (`tests/it/fuzz.rs`).
 #![allow(
     clippy::disallowed_methods,
     reason = "it stands outside the server and keeps its own time"
@@ -132,7 +133,8 @@ fn session(pg: &str, messages: &[u8]) -> Result<()> {
 fn request(http: &str, method: &str, path: &[u8], kind: &str, body: &[u8]) -> Result<()> {
     let path: Vec<u8> = path.iter().copied().filter(|b| b.is_ascii_graphic()).collect();
     let head = format!(
-        " HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\nauthorization: Basic ZnV6ejo=\r\ncontent-type: {kind}\r\ncontent-length: {}\r\n\r\n",
+        " HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\nauthorization: Basic \
+         ZnV6ejo=\r\ncontent-type: {kind}\r\ncontent-length: {}\r\n\r\n",
         body.len()
     );
     exchange(connect(http)?, &[method.as_bytes(), b" ", &path, head.as_bytes(), body].concat())

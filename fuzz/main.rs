@@ -24,7 +24,8 @@ struct Server {
 }
 
 fn start() -> anyhow::Result<Server> {
-    // Panics of the Arrow library at wrong buffers are caught where it is called: the fuzzer's hook would end the process all the same.
+    // Panics of the Arrow library at wrong buffers are caught where it is called: the fuzzer's hook
+    // would end the process all the same.
     let end = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         if !info.location().is_some_and(|at| at.file().contains("/arrow-")) {

@@ -1,6 +1,7 @@
 //! Server settings. Precedence: flag, `EDDYLINE_*` variable, file, default.
 //!
-//! An unknown key in the file, an invalid value or an unreadable file is a one-line error. Other modules see only parsed and validated values.
+//! An unknown key in the file, an invalid value or an unreadable file is a one-line error. Other
+//! modules see only parsed and validated values.
 
 mod environment;
 mod machine;
@@ -32,7 +33,9 @@ pub struct Flags {
     #[arg(long, value_name = "DIR")]
     #[serde(skip_serializing_if = "Option::is_none")]
     data_dir: Option<String>,
-    /// Object store for state: a path, memory://, s3://bucket/prefix?region=..., azblob://container/prefix?account_name=... or gcs://bucket/prefix [default: `store` in the data directory]
+    /// Object store for state: a path, memory://, s3://bucket/prefix?region=...,
+    /// azblob://container/prefix?account_name=... or gcs://bucket/prefix [default: `store` in the
+    /// data directory]
     #[arg(long, value_name = "URL")]
     #[serde(skip_serializing_if = "Option::is_none")]
     store_url: Option<String>,
@@ -44,7 +47,8 @@ pub struct Flags {
     #[arg(long, value_name = "ADDRESS")]
     #[serde(skip_serializing_if = "Option::is_none")]
     http_listen: Option<String>,
-    /// Allowed Host header names, comma-separated; IP addresses and names without a dot are always allowed
+    /// Allowed Host header names, comma-separated; IP addresses and names without a dot are always
+    /// allowed
     #[arg(long, value_name = "NAMES")]
     #[serde(skip_serializing_if = "Option::is_none")]
     http_hosts: Option<String>,
@@ -52,11 +56,13 @@ pub struct Flags {
     #[arg(long, value_name = "ORIGINS")]
     #[serde(skip_serializing_if = "Option::is_none")]
     http_origins: Option<String>,
-    /// Directories that file sources may read, comma-separated [default: all except system and hidden ones]
+    /// Directories that file sources may read, comma-separated [default: all except system and
+    /// hidden ones]
     #[arg(long, value_name = "DIRS")]
     #[serde(skip_serializing_if = "Option::is_none")]
     file_roots: Option<String>,
-    /// Object store endpoints that connectors of non-superusers may use besides those of Amazon, Azure and Google, comma-separated
+    /// Object store endpoints that connectors of non-superusers may use besides those of Amazon,
+    /// Azure and Google, comma-separated
     #[arg(long, value_name = "URLS")]
     #[serde(skip_serializing_if = "Option::is_none")]
     store_endpoints: Option<String>,
@@ -68,7 +74,8 @@ pub struct Flags {
     #[arg(long, value_name = "PROGRAM")]
     #[serde(skip_serializing_if = "Option::is_none")]
     python: Option<String>,
-    /// Default session variables, separated by semicolons, e.g. "statement_timeout=1min;lock_timeout=10s"
+    /// Default session variables, separated by semicolons, e.g.
+    /// "statement_timeout=1min;lock_timeout=10s"
     #[arg(long, value_name = "SETTINGS")]
     #[serde(skip_serializing_if = "Option::is_none")]
     session_defaults: Option<String>,
@@ -76,11 +83,13 @@ pub struct Flags {
     #[arg(long, value_name = "N")]
     #[serde(skip_serializing_if = "Option::is_none")]
     parallelism: Option<String>,
-    /// Memory for state, buffers and caches, e.g. 8GiB [default: half of the machine's or container's memory]
+    /// Memory for state, buffers and caches, e.g. 8GiB [default: half of the machine's or
+    /// container's memory]
     #[arg(long, value_name = "SIZE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     memory_limit: Option<String>,
-    /// Size of the local cache for a remote object store, e.g. 50GiB; 0 disables it [default: auto, half of the free space]
+    /// Size of the local cache for a remote object store, e.g. 50GiB; 0 disables it [default: auto,
+    /// half of the free space]
     #[arg(long, value_name = "SIZE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     disk_cache: Option<String>,
@@ -92,15 +101,18 @@ pub struct Flags {
     #[arg(long, value_name = "TIME")]
     #[serde(skip_serializing_if = "Option::is_none")]
     checkpoint_interval: Option<String>,
-    /// How long rows of small commits stay in the meta log before they are flushed to the object store [default: 5s]
+    /// How long rows of small commits stay in the meta log before they are flushed to the object
+    /// store [default: 5s]
     #[arg(long, value_name = "TIME")]
     #[serde(skip_serializing_if = "Option::is_none")]
     flush_interval: Option<String>,
-    /// Interval between automatic backups to the object store; 0s takes none [default: auto, 10s if --store-url is set]
+    /// Interval between automatic backups to the object store; 0s takes none [default: auto, 10s if
+    /// --store-url is set]
     #[arg(long, value_name = "TIME")]
     #[serde(skip_serializing_if = "Option::is_none")]
     backup_interval: Option<String>,
-    /// How far back automatic backups can restore; 0s keeps only the newest [default: auto, 1h for a remote store and 0s for a directory]
+    /// How far back automatic backups can restore; 0s keeps only the newest [default: auto, 1h for
+    /// a remote store and 0s for a directory]
     #[arg(long, value_name = "TIME")]
     #[serde(skip_serializing_if = "Option::is_none")]
     backup_retention: Option<String>,
@@ -116,7 +128,8 @@ pub struct Flags {
     #[arg(long, value_name = "N")]
     #[serde(skip_serializing_if = "Option::is_none")]
     backfill_rows: Option<String>,
-    /// Cluster roles of this process, comma-separated: meta, compute, compactor, frontend [default: standalone]
+    /// Cluster roles of this process, comma-separated: meta, compute, compactor, frontend [default:
+    /// standalone]
     #[arg(long, value_name = "ROLES")]
     #[serde(skip_serializing_if = "Option::is_none")]
     roles: Option<String>,
@@ -160,7 +173,8 @@ pub struct Flags {
     #[arg(long, value_name = "PASSWORD")]
     #[serde(skip_serializing_if = "Option::is_none")]
     root_password: Option<String>,
-    /// Key that encrypts secrets, as 64 hexadecimal digits or @FILE [default: generated, in the data directory]
+    /// Key that encrypts secrets, as 64 hexadecimal digits or @FILE [default: generated, in the
+    /// data directory]
     #[arg(long, value_name = "KEY")]
     #[serde(skip_serializing_if = "Option::is_none")]
     secret_key: Option<String>,
@@ -168,7 +182,8 @@ pub struct Flags {
     #[arg(long)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     allow_anybody: bool,
-    /// Restore a backup (a name, "latest" or a time such as 2026-03-01T12:00:00Z) into an empty data directory; stop the old database first
+    /// Restore a backup (a name, "latest" or a time such as 2026-03-01T12:00:00Z) into an empty
+    /// data directory; stop the old database first
     #[arg(long, value_name = "BACKUP")]
     #[serde(skip_serializing_if = "Option::is_none")]
     restore: Option<String>,
@@ -180,7 +195,8 @@ pub struct Flags {
     #[arg(long)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     paused: bool,
-    /// Log level (error, warn, info, debug, trace) or a filter such as eddyline_store=debug [default: info]
+    /// Log level (error, warn, info, debug, trace) or a filter such as eddyline_store=debug
+    /// [default: info]
     #[arg(long, value_name = "FILTER")]
     #[serde(skip_serializing_if = "Option::is_none")]
     log: Option<String>,
@@ -421,7 +437,8 @@ impl Flags {
         self
     }
 
-    /// Creates a directory that is deleted on drop, inside `--data-dir` if given, else in the system's temporary directory.
+    /// Creates a directory that is deleted on drop, inside `--data-dir` if given, else in the
+    /// system's temporary directory.
     pub fn scratch(&self, prefix: &str) -> std::io::Result<tempfile::TempDir> {
         let mut new = tempfile::Builder::new();
         match &self.data_dir {

@@ -1,4 +1,5 @@
-//! `eddyline demo`: the tutorial on a throw-away directory, unless another is named, with the view changing live in the terminal.
+//! `eddyline demo`: the tutorial on a throw-away directory, unless another is named, with the view
+//! changing live in the terminal.
 
 use crate::config::Flags;
 use crate::{Node, logging, runtime, wait_for_signal};
@@ -31,7 +32,8 @@ pub const TUTORIAL: [&str; 2] = [
   FROM page_visits GROUP BY user_id",
 ];
 
-const SHOWN: &str = "SELECT user_id, visits, last_seen FROM user_visit_counts ORDER BY visits DESC, user_id LIMIT 10";
+const SHOWN: &str = "SELECT user_id, visits, last_seen FROM user_visit_counts ORDER BY visits \
+                     DESC, user_id LIMIT 10";
 const TOTALS: &str = "SELECT count(*) AS users, sum(visits) AS visits FROM user_visit_counts";
 
 /// Runs the demo.

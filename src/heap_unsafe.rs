@@ -4,8 +4,10 @@ use tikv_jemalloc_ctl::thread::{self, ThreadLocal};
 
 /// Returns freed memory to the system after 500 ms, also for idle threads.
 ///
-/// Only metadata and allocations from 2 MiB use transparent huge pages: the kernel would fill the gaps between small ones.
-// SAFETY: jemalloc declares this symbol as a weak `const char *`. This is a pointer to a static, NUL-terminated string.
+/// Only metadata and allocations from 2 MiB use transparent huge pages: the kernel would fill the
+/// gaps between small ones.
+// SAFETY: jemalloc declares this symbol as a weak `const char *`. This is a pointer to a static,
+// NUL-terminated string.
 #[allow(unsafe_code)]
 #[unsafe(export_name = "_rjem_malloc_conf")]
 #[used]

@@ -1,4 +1,5 @@
-//! `Node`: the only code that knows every crate; it builds the engines and wires them, and decides nothing.
+//! `Node`: the only code that knows every crate; it builds the engines and wires them, and decides
+//! nothing.
 //!
 //! Reading order: [`node`] (start, run, stop), [`config`], [`logging`], then the program's
 //! subcommands: [`demo`], [`shell`] with [`trust`], [`mod@bench`].

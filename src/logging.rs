@@ -7,7 +7,8 @@ use tracing_subscriber::EnvFilter;
 /// Default levels for libraries that log routine events too loudly.
 const QUIET: &str = "openraft=error,actix_server=warn";
 
-/// Installs the logger for the process; a filter that cannot be read is an error. Later calls keep the first logger.
+/// Installs the logger for the process; a filter that cannot be read is an error. Later calls keep
+/// the first logger.
 pub fn install(filter: &str) -> Result<(), ConfigError> {
     // The last directive for a target wins.
     let filter = EnvFilter::try_new(format!("{QUIET},{filter}"))

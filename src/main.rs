@@ -196,7 +196,8 @@ fn serve(flags: &Flags) -> ExitCode {
         };
         if let Some(error) = &halted {
             eprintln!("eddyline: {error}");
-            // It cannot, or must not, write a last checkpoint. Recovery is the same as after a crash.
+            // It cannot, or must not, write a last checkpoint. Recovery is the same as after a
+            // crash.
             std::process::exit(1);
         }
         match node.shutdown().await {

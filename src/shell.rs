@@ -193,8 +193,9 @@ pub fn ctl(args: CtlArgs) -> ExitCode {
         CtlCommand::Status if args.json => &[
             "SELECT * FROM eddy_catalog.nodes",
             "SELECT * FROM eddy_catalog.jobs",
-            "SELECT f.*, status AS health, lag_ms, target_ms, reason, at_fault, since, cause, remedy \
-             FROM eddy_catalog.freshness f LEFT JOIN eddy_catalog.health ON id = job ORDER BY job",
+            "SELECT f.*, status AS health, lag_ms, target_ms, reason, at_fault, since, cause, \
+             remedy FROM eddy_catalog.freshness f LEFT JOIN eddy_catalog.health ON id = job ORDER \
+             BY job",
         ],
         CtlCommand::Status => &[
             "SELECT * FROM eddy_catalog.nodes",

@@ -1,4 +1,5 @@
-//! TLS for `eddyline sql` and `eddyline ctl`: verifies the server's certificate and provides SCRAM channel binding.
+//! TLS for `eddyline sql` and `eddyline ctl`: verifies the server's certificate and provides SCRAM
+//! channel binding.
 
 use eddyline_rpc::pem;
 use eddyline_session::tls::end_point;

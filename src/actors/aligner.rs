@@ -1,7 +1,9 @@
-//! The aligner: merges the channels of a shard so that every epoch is complete before its barrier passes.
+//! The aligner: merges the channels of a shard so that every epoch is complete before its barrier
+//! passes.
 //!
-//! Does no I/O. A channel that has delivered the barrier is blocked until all channels have; its later messages are buffered, bounded by
-//! the channel's credits. Invariant: between two barriers, `next` returns exactly what all channels carried between them.
+//! Does no I/O. A channel that has delivered the barrier is blocked until all channels have; its
+//! later messages are buffered, bounded by the channel's credits. Invariant: between two barriers,
+//! `next` returns exactly what all channels carried between them.
 
 use crate::credit::CreditPermit;
 use crate::message::{ChannelMessage, InjectedBarrier};
@@ -39,7 +41,8 @@ pub struct BarrierAligner {
     arrived: usize,
     current: Option<Arc<InjectedBarrier>>,
     watermarks: Vec<Watermark>,
-    /// When the first channel delivered the barrier that is being aligned (monotonic nanoseconds, as the caller gave them).
+    /// When the first channel delivered the barrier that is being aligned (monotonic nanoseconds,
+    /// as the caller gave them).
     first_arrival: Option<u64>,
     /// How long alignment took since the last call of `take_alignment_nanos`.
     alignment_nanos: u64,
@@ -63,7 +66,8 @@ impl BarrierAligner {
         }
     }
 
-    /// Accepts a message from a channel. Fails if the channels deliver barriers of different epochs.
+    /// Accepts a message from a channel. Fails if the channels deliver barriers of different
+    /// epochs.
     pub fn push(&mut self, channel: u32, message: ChannelMessage, now_nanos: u64) -> Result<()> {
         let slot = self
             .channels
@@ -146,7 +150,8 @@ impl BarrierAligner {
         for channel in 0..self.channels.len() {
             while !self.channels[channel].past_barrier {
                 let Some(message) = self.channels[channel].waiting.pop_front() else { break };
-                // If this was the last barrier of the next alignment, the call below has released all channels already.
+                // If this was the last barrier of the next alignment, the call below has released
+                // all channels already.
                 self.admit(channel, message, now_nanos)?;
             }
         }
@@ -188,7 +193,8 @@ mod tests {
         )
     }
 
-    /// Epochs of random lengths on random channels, interleaved at random: every chunk comes out in its epoch, and each channel in order.
+    /// Epochs of random lengths on random channels, interleaved at random: every chunk comes out in
+    /// its epoch, and each channel in order.
     #[test]
     fn epochs_are_complete_whatever_the_interleaving() {
         for seed in 0..300 {

@@ -1,4 +1,5 @@
-//! The arbiters: one thread for each core, under an actix system on a thread of its own. Joined at shutdown.
+//! The arbiters: one thread for each core, under an actix system on a thread of its own. Joined at
+//! shutdown.
 
 use crate::host::TaskHost;
 use crate::message::{MailboxMessage, ShardAddress};

@@ -1,6 +1,8 @@
-//! Paces a shard's backfill: by its job's rate limit, and by one memory budget for all backfills of the node.
+//! Paces a shard's backfill: by its job's rate limit, and by one memory budget for all backfills of
+//! the node.
 //!
-//! Operators hold what was read until a checkpoint lets them evict it. So the budget counts the bytes read since each shard's last one.
+//! Operators hold what was read until a checkpoint lets them evict it. So the budget counts the
+//! bytes read since each shard's last one.
 
 use eddyline_env::clock;
 use eddyline_operators::ScanCredit;
@@ -69,7 +71,8 @@ impl BackfillThrottle {
         }
     }
 
-    /// Adds the rows that this shard's rate allows since the last call. Returns its progress with an estimate.
+    /// Adds the rows that this shard's rate allows since the last call. Returns its progress with
+    /// an estimate.
     pub fn refill(&mut self, rate: Option<f64>, progress: u64, now_nanos: u64) -> BackfillStats {
         let seconds = self
             .refilled_nanos
@@ -90,8 +93,8 @@ impl BackfillThrottle {
         }
     }
 
-    /// Charges what was read, and sets the next allowance. `buffered`: bytes that wait for their upload.
-    /// Returns whether a checkpoint must be requested to free the budget.
+    /// Charges what was read, and sets the next allowance. `buffered`: bytes that wait for their
+    /// upload. Returns whether a checkpoint must be requested to free the budget.
     pub fn charge(&mut self, scan: &mut ScanCredit, buffered: u64) -> bool {
         let rows = std::mem::take(&mut scan.rows);
         let bytes = std::mem::take(&mut scan.bytes);

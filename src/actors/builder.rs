@@ -1,7 +1,8 @@
 //! Builds the shards of jobs, all or none.
 //!
-//! For each local shard it numbers the input channels, creates the operators and starts the task, then waits until all have loaded their
-//! state. Remote shards get only a route. Tasks connect their output edges at their first barrier, when all receivers are registered.
+//! For each local shard it numbers the input channels, creates the operators and starts the task,
+//! then waits until all have loaded their state. Remote shards get only a route. Tasks connect
+//! their output edges at their first barrier, when all receivers are registered.
 
 use crate::aligner::BarrierAligner;
 use crate::backfill_throttle::BackfillThrottle;
@@ -43,7 +44,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// A vector index segment is limited to the state memory divided by this. Its writer holds two segments during a rebuild.
+/// A vector index segment is limited to the state memory divided by this. Its writer holds two
+/// segments during a rebuild.
 const SEGMENT_SHARE: u64 = 4;
 
 /// What the shards of one build share.
@@ -73,7 +75,8 @@ impl BuildPlan {
 struct StartedShard {
     entry: Arc<ShardEntry>,
     ready: oneshot::Receiver<()>,
-    /// Stops the shard if the build ends before the shard is ready. It may not be registered yet, so a reset would miss it.
+    /// Stops the shard if the build ends before the shard is ready. It may not be registered yet,
+    /// so a reset would miss it.
     stop_on_drop: DropGuard,
 }
 
@@ -82,7 +85,8 @@ fn reset_during_build() -> Error {
 }
 
 impl ShardRegistry {
-    /// Creates those shards of jobs that are placed here; returns when all have loaded their state. An error leaves none of them behind.
+    /// Creates those shards of jobs that are placed here; returns when all have loaded their state.
+    /// An error leaves none of them behind.
     pub async fn build(self: &Arc<Self>, build: BuildRequest) -> Result<()> {
         let BuildRequest { domain, attempt, jobs, places, version } = build;
         let ids: Vec<JobId> = jobs.iter().map(|j| j.job.id).collect();
@@ -152,7 +156,8 @@ impl ShardRegistry {
         }
     }
 
-    /// Stops the shards of this attempt only: its jobs may have been reset and rebuilt by another attempt.
+    /// Stops the shards of this attempt only: its jobs may have been reset and rebuilt by another
+    /// attempt.
     async fn abort_build(&self, jobs: &[JobId], attempt: u64) {
         let own: Vec<JobId> = {
             let registry = self.entries();
@@ -225,7 +230,8 @@ impl ShardRegistry {
                 if !registry.is_built_by(build.job.id, plan.attempt) {
                     return Err(reset_during_build());
                 }
-                // Under the registry's lock, so that a later change of the catalog finds the fragment.
+                // Under the registry's lock, so that a later change of the catalog finds the
+                // fragment.
                 if let Some(spec) =
                     altered_connector(&self.config().catalog.borrow(), build.job.id, fragment)
                 {
@@ -439,7 +445,8 @@ impl ShardRegistry {
             metrics,
             memory,
         };
-        // Shard i of every fragment shares a thread, so streams that need no shuffle stay on it; fragments with fewer shards than threads are spread.
+        // Shard i of every fragment shares a thread, so streams that need no shuffle stay on it;
+        // fragments with fewer shards than threads are spread.
         let threads = self.host().threads();
         let arbiter = if count >= threads { shard.index } else { shard.index + fragment.id.0 }
             % threads.max(1);
@@ -497,7 +504,8 @@ impl ShardRegistry {
         })
     }
 
-    /// Registers a shard's DML queue, if any. Fails if the job was reset: its entry may belong to a later attempt by now.
+    /// Registers a shard's DML queue, if any. Fails if the job was reset: its entry may belong to a
+    /// later attempt by now.
     fn admit_shard(
         &self,
         build: &BuildJob,
@@ -512,7 +520,8 @@ impl ShardRegistry {
             .filter(|entry| entry.built_by == attempt)
             .ok_or_else(reset_during_build)?;
         if let Some(queue) = dml {
-            // All statements of a table go through its first shard: that keeps their order, and routing is cheap.
+            // All statements of a table go through its first shard: that keeps their order, and
+            // routing is cheap.
             entry.dml.get_or_insert(queue);
             registry.note_tenure(build, &catalog);
         }

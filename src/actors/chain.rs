@@ -1,7 +1,8 @@
 //! Drives the operators of a shard, one output chunk at a time.
 //!
-//! Level 0 is the head operator, if any (join, backfill). An emitted chunk is fully processed by the next level before its producer is
-//! stepped again; the chain is linear, so one position tracks this. Errors and panics are attributed to their level, with an input sample.
+//! Level 0 is the head operator, if any (join, backfill). An emitted chunk is fully processed by
+//! the next level before its producer is stepped again; the chain is linear, so one position tracks
+//! this. Errors and panics are attributed to their level, with an input sample.
 
 use crate::dispatch::ShardOutputs;
 use crate::error_log::ErrorLog;
@@ -158,7 +159,8 @@ impl OperatorChain {
         });
     }
 
-    /// Whether an operator itself has failed. Operators do no I/O, so the same input would fail again.
+    /// Whether an operator itself has failed. Operators do no I/O, so the same input would fail
+    /// again.
     pub fn is_broken(&self) -> bool {
         self.is_broken
     }
@@ -212,8 +214,8 @@ impl OperatorChain {
         self.drain(level, ctx).await
     }
 
-    /// Closes the epoch in every operator, first to last. An operator's output is processed downstream before the next one is closed.
-    /// Returns the watermarks of the output.
+    /// Closes the epoch in every operator, first to last. An operator's output is processed
+    /// downstream before the next one is closed. Returns the watermarks of the output.
     pub async fn barrier(
         &mut self,
         barrier: &Barrier,
@@ -313,7 +315,8 @@ impl OperatorChain {
         self.levels.iter().map(measure).sum()
     }
 
-    /// Evicts each operator's cached state down to the fraction `share`. Valid only after a checkpoint was written.
+    /// Evicts each operator's cached state down to the fraction `share`. Valid only after a
+    /// checkpoint was written.
     pub fn evict(&mut self, share: f64, ctx: &mut ShardContext) -> Result<(), ShardFailure> {
         for level in 0..self.levels.len() {
             self.call(level, ctx, |operator, _| {
@@ -420,7 +423,8 @@ impl OperatorChain {
         Ok(())
     }
 
-    /// Calls an operator; an error or a panic is attributed to it. Its error records go to the log at once, so that they are bounded.
+    /// Calls an operator; an error or a panic is attributed to it. Its error records go to the log
+    /// at once, so that they are bounded.
     fn call<T>(
         &mut self,
         level: usize,

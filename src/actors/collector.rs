@@ -1,6 +1,7 @@
 //! Tracks a domain's in-flight barriers and the shards that have acknowledged them.
 //!
-//! Does no I/O and runs under the registry's lock. Invariant: every barrier is reported once, in order, and none after a failure.
+//! Does no I/O and runs under the registry's lock. Invariant: every barrier is reported once, in
+//! order, and none after a failure.
 
 use crate::message::InjectedBarrier;
 use eddyline_types::{Epoch, JobId, ShardId};
@@ -40,7 +41,8 @@ impl BarrierCollector {
         BarrierCollector { attempt, failed: false, pending: VecDeque::new(), newest: Epoch::ZERO }
     }
 
-    /// Registers an injected barrier. Returns it at once if `shards` is empty and no earlier barrier is pending.
+    /// Registers an injected barrier. Returns it at once if `shards` is empty and no earlier
+    /// barrier is pending.
     pub fn expect(
         &mut self,
         injected: Arc<InjectedBarrier>,

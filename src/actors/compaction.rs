@@ -1,7 +1,8 @@
-//! `CompactionActor`: a shell that runs the store's compactions and garbage collection in the background.
+//! `CompactionActor`: a shell that runs the store's compactions and garbage collection in the
+//! background.
 //!
-//! Ticks and the work itself run on the shared runtime, so the actor never blocks its arbiter. The node with the lease schedules
-//! tasks side by side, and commits their results through meta.
+//! Ticks and the work itself run on the shared runtime, so the actor never blocks its arbiter. The
+//! node with the lease schedules tasks side by side, and commits their results through meta.
 
 use crate::shard::post_tick;
 use crate::worker::StreamWorker;
@@ -27,8 +28,9 @@ pub trait CompactorLease: DeletionAuthority + 'static {
     /// The number of the lease, if this node holds it.
     fn held(&self) -> Option<u64>;
 
-    /// Commits a delta that was made under a lease, and installs the version. `false`: meta rejected it. After an error the outcome is
-    /// unknown, and no lease is held until it is settled.
+    /// Commits a delta that was made under a lease, and installs the version. `false`: meta
+    /// rejected it. After an error the outcome is unknown, and no lease is held until it is
+    /// settled.
     fn commit(&self, lease: u64, delta: VersionDelta) -> BoxFuture<'_, Result<bool>>;
 }
 
@@ -56,7 +58,8 @@ impl Default for CompactionConfig {
 const GC_PAUSE_FACTOR: u32 = 20;
 /// Caps that pause, during which unreferenced files take up space.
 const MAX_GC_PAUSE: Duration = Duration::from_secs(30);
-/// Without a backoff, pending files would trigger immediate retries while the object store is unavailable or full.
+/// Without a backoff, pending files would trigger immediate retries while the object store is
+/// unavailable or full.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(1);
 /// Applies however fast new files arrive.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -102,11 +105,13 @@ impl Handler<CompactionTick> for CompactionActor {
 
 impl CompactionActor {
     fn tick(&self, tick: &CompactionTick) {
-        // A simulation also collects without the lease, as a process does that freezes right after this check.
+        // A simulation also collects without the lease, as a process does that freezes right after
+        // this check.
         if self.lease.held().is_none() && simulation::fail("lease.check").is_ok() {
             return;
         }
-        // Runs concurrently: under steady load, compaction may continue for hours and leave much garbage.
+        // Runs concurrently: under steady load, compaction may continue for hours and leave much
+        // garbage.
         if tick.collect_garbage && !self.is_collecting.swap(true, Ordering::AcqRel) {
             let (store, lease, running) = (
                 self.store.clone(),
@@ -131,7 +136,8 @@ impl CompactionActor {
     }
 }
 
-/// Deletes unreferenced objects in bounded batches, then pauses, because each pass lists all objects.
+/// Deletes unreferenced objects in bounded batches, then pauses, because each pass lists all
+/// objects.
 async fn collect_garbage(store: &Store, lease: &dyn CompactorLease) {
     let start = clock::now();
     loop {
@@ -188,7 +194,8 @@ async fn run_task(
     ControlFlow::Continue(())
 }
 
-/// Flushes the memtable whenever that is due. It runs beside compaction, which may take far longer than the flush interval.
+/// Flushes the memtable whenever that is due. It runs beside compaction, which may take far longer
+/// than the flush interval.
 async fn flush_memtable(store: Store, lease: Arc<dyn CompactorLease>) {
     loop {
         store.wait_for_flush().await;

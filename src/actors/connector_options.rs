@@ -16,10 +16,11 @@ pub(crate) fn connector(fragment: &Fragment) -> Option<&ConnectorSpec> {
     }
 }
 
-/// The catalog's connector for a fragment that is being built, if the two plans differ only in its options.
+/// The catalog's connector for a fragment that is being built, if the two plans differ only in its
+/// options.
 ///
-/// An ALTER that commits after meta has sent a build finds no shard to notify. Any other difference means that the build is ahead
-/// of this node's catalog, whose options may not fit it.
+/// An ALTER that commits after meta has sent a build finds no shard to notify. Any other difference
+/// means that the build is ahead of this node's catalog, whose options may not fit it.
 pub(crate) fn altered_connector(
     catalog: &Catalog,
     job: JobId,

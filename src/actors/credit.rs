@@ -1,9 +1,10 @@
 //! Credits: the bound on what is in flight on one channel, in rows and in bytes.
 //!
-//! The sender takes a permit before it posts a chunk; the permit travels inside the message and returns when the receiver
-//! drops it. A permit is given while less than the budget is in flight, so at most the budget plus one chunk is, and a chunk that is
-//! larger than the budget still passes. One sender waits at a time: a channel has exactly one. (Semaphores would do, at twice the atomics and
-//! with a cap for oversized chunks.)
+//! The sender takes a permit before it posts a chunk; the permit travels inside the message and
+//! returns when the receiver drops it. A permit is given while less than the budget is in flight,
+//! so at most the budget plus one chunk is, and a chunk that is larger than the budget still
+//! passes. One sender waits at a time: a channel has exactly one. (Semaphores would do, at twice
+//! the atomics and with a cap for oversized chunks.)
 
 use futures::task::AtomicWaker;
 use std::future::poll_fn;
@@ -51,7 +52,8 @@ enum PermitOrigin {
 }
 
 impl CreditPermit {
-    /// A proxy for another node's permit. Dropping it sends `number` to `acks`, so the permits bound that queue.
+    /// A proxy for another node's permit. Dropping it sends `number` to `acks`, so the permits
+    /// bound that queue.
     pub fn remote(acks: mpsc::UnboundedSender<u64>, number: u64) -> Self {
         CreditPermit { origin: PermitOrigin::Remote(acks, number), rows: 0, bytes: 0 }
     }
@@ -84,7 +86,8 @@ impl ChannelCredits {
         Some(CreditPermit { origin: PermitOrigin::Local(self.clone()), rows, bytes })
     }
 
-    /// Waits for a permit: until the receiver has consumed enough. Ends at the latest when the receiver does, since that drops its messages.
+    /// Waits for a permit: until the receiver has consumed enough. Ends at the latest when the
+    /// receiver does, since that drops its messages.
     pub async fn take(self: &Arc<Self>, rows: usize, bytes: usize) -> CreditPermit {
         poll_fn(|cx| {
             if let Some(permit) = self.try_take(rows, bytes) {

@@ -41,7 +41,8 @@ impl WatermarkTimes {
     }
 }
 
-/// An input is late for as long as its own rows, or the job's other inputs, have gone on without its watermark. An idle one is not.
+/// An input is late for as long as its own rows, or the job's other inputs, have gone on without
+/// its watermark. An idle one is not.
 fn watermark_delays(
     catalog: &Catalog,
     job: JobId,

@@ -1,6 +1,7 @@
 //! Feeds a rewired shard the difference between its old and its new input.
 //!
-//! A large difference goes a few vnodes at a time, with spill barriers in between. Changes of the new input wait until it is complete.
+//! A large difference goes a few vnodes at a time, with spill barriers in between. Changes of the
+//! new input wait until it is complete.
 
 use crate::chain::{OperatorChain, ShardContext, ShardFailure};
 use arrow::array::BooleanArray;
@@ -73,7 +74,8 @@ impl ShardDifference {
         self.waiting_bytes
     }
 
-    /// Applies about `part_bytes` of changes, or else all, and returns the rest. None may be left at the domain's next checkpoint.
+    /// Applies about `part_bytes` of changes, or else all, and returns the rest. None may be left
+    /// at the domain's next checkpoint.
     pub async fn apply(
         mut self: Box<Self>,
         part_bytes: Option<usize>,

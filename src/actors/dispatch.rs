@@ -1,9 +1,10 @@
 //! Dispatch: which shard gets which rows of a fragment's output, and when they are sent.
 //!
-//! A chunk is split once (vnodes hashed once, counting sort into per-shard selections, `take`); a stream with one receiver passes the
-//! reference-counted columns on without a copy. Small pieces wait until about a chunk is together; the task flushes them when it has
-//! nothing else to do and before every barrier, so waiting never delays a result.
-//! Invariant: nothing is pending when a barrier is posted, and each chunk that is posted holds a permit of its channel.
+//! A chunk is split once (vnodes hashed once, counting sort into per-shard selections, `take`); a
+//! stream with one receiver passes the reference-counted columns on without a copy. Small pieces
+//! wait until about a chunk is together; the task flushes them when it has nothing else to do and
+//! before every barrier, so waiting never delays a result. Invariant: nothing is pending when a
+//! barrier is posted, and each chunk that is posted holds a permit of its channel.
 
 use crate::credit::ChannelCredits;
 use crate::message::{ChannelMessage, InjectedBarrier, MailboxMessage, ShardAddress};
@@ -24,7 +25,8 @@ pub const TARGET_ROWS: usize = 4096;
 /// Bytes at which a message is sent, however few its rows.
 const TARGET_BYTES: usize = 1 << 20;
 
-/// Whether shard `from` of `senders` has a channel to shard `to` of `receivers`. Every receiver has at least one channel, or it would see no barrier.
+/// Whether shard `from` of `senders` has a channel to shard `to` of `receivers`. Every receiver has
+/// at least one channel, or it would see no barrier.
 pub fn is_connected(dispatch: &Dispatch, from: u32, senders: u32, to: u32, receivers: u32) -> bool {
     match dispatch {
         Dispatch::Hash(_)
@@ -94,7 +96,8 @@ pub struct EdgeDispatcher {
 }
 
 impl EdgeDispatcher {
-    /// An edge whose sender emits `schema`; `channel_senders` are ordered by the receiver's shard. For `Forward`, the first is where the rows go.
+    /// An edge whose sender emits `schema`; `channel_senders` are ordered by the receiver's shard.
+    /// For `Forward`, the first is where the rows go.
     pub fn new(
         edge: Edge,
         job: JobId,
@@ -230,7 +233,8 @@ impl ShardOutputs {
         for edge in &mut self.edges {
             edge.route(&chunk)?;
         }
-        // At half a chunk: a 4096-row chunk that is split over two shards goes on as it is instead of being copied together.
+        // At half a chunk: a 4096-row chunk that is split over two shards goes on as it is instead
+        // of being copied together.
         self.post_pending(TARGET_ROWS / 2).await
     }
 

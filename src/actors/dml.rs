@@ -1,5 +1,6 @@
-//! Writes of statements. A transaction waits in the registry for a barrier that includes all its tables, and enters their shards just
-//! before it. So its rows are in one epoch, and a table emits nothing while barriers skip it.
+//! Writes of statements. A transaction waits in the registry for a barrier that includes all its
+//! tables, and enters their shards just before it. So its rows are in one epoch, and a table emits
+//! nothing while barriers skip it.
 
 use crate::shard_registry::{RegistryEntries, ShardRegistry};
 use eddyline_env::clock;
@@ -12,7 +13,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-/// A write with this many rows does not wait for the checkpoint in flight, so that processing and uploading overlap.
+/// A write with this many rows does not wait for the checkpoint in flight, so that processing and
+/// uploading overlap.
 const BULK_ROWS: usize = 1000;
 
 /// One transaction's changes of one table.
@@ -50,7 +52,8 @@ impl DmlQueue {
         })
     }
 
-    /// Checks that the changes match the table, which may have been altered since they were computed.
+    /// Checks that the changes match the table, which may have been altered since they were
+    /// computed.
     fn check(&self, changes: &DmlChanges) -> Result<()> {
         if changes.generation.is_some_and(|generation| generation != self.generation) {
             return Err(restarted());
@@ -130,7 +133,8 @@ pub struct WriteTenure {
 }
 
 impl RegistryEntries {
-    /// Continues the tenure of a table that is built here, unless it may have committed on another node.
+    /// Continues the tenure of a table that is built here, unless it may have committed on another
+    /// node.
     pub(crate) fn note_tenure(&mut self, build: &BuildJob, catalog: &Catalog) {
         if self.tenures.len() > 2 * catalog.jobs.len() {
             self.tenures
@@ -154,7 +158,8 @@ impl RegistryEntries {
         );
     }
 
-    /// Releases the writes whose tables all pass a barrier. Returns those that it reaches only in part, or before their shards have started.
+    /// Releases the writes whose tables all pass a barrier. Returns those that it reaches only in
+    /// part, or before their shards have started.
     pub(crate) fn release_writes(&mut self, jobs: &[JobId], barrier: Epoch) -> Vec<PendingWrite> {
         let passes = |job: JobId| jobs.binary_search(&job).is_ok();
         let has_started =
@@ -202,7 +207,8 @@ impl ShardRegistry {
     /// Asks meta for a barrier through a write's tables.
     pub(crate) fn enqueue(&self, registry: &mut RegistryEntries, write: PendingWrite) {
         let mut entries: Vec<_> = write.jobs().filter_map(|job| registry.jobs.get(&job)).collect();
-        // A leader of an earlier release wakes only the first job, which must be one that the last barrier has missed.
+        // A leader of an earlier release wakes only the first job, which must be one that the last
+        // barrier has missed.
         entries.sort_by_key(|entry| entry.last_barrier);
         let Some(newest) = entries
             .last()

@@ -1,8 +1,9 @@
-//! Error records of one shard: collected while an epoch runs, written to the job's errors table at its barrier.
+//! Error records of one shard: collected while an epoch runs, written to the job's errors table at
+//! its barrier.
 //!
-//! At most `MAX_RECORDS_PER_EPOCH` records are kept per shard and epoch; one extra record counts the rest.
-//! The id is a hash of the shard's operator and of what failed, so equal failures of one epoch are one record.
-//! Late rows are data: each is kept, and they are numbered.
+//! At most `MAX_RECORDS_PER_EPOCH` records are kept per shard and epoch; one extra record counts
+//! the rest. The id is a hash of the shard's operator and of what failed, so equal failures of one
+//! epoch are one record. Late rows are data: each is kept, and they are numbered.
 
 use arrow::array::{
     ArrayRef, BinaryBuilder, Int32Array, Int64Array, Int64Builder, RecordBatch, StringBuilder,

@@ -1,8 +1,10 @@
 //! Network exchange: one ordered link to each node carries the messages for its shards.
 //!
-//! A link is an RPC stream. A chunk holds its credit on the sender until the receiver has consumed it. Barriers need no credit, and one
-//! for many channels is sent once. A broken link is not reconnected: messages in flight are lost, so every job that uses it fails and its
-//! rebuild opens a new link. Messages carry the receiver's build attempt, so those for an earlier build are discarded.
+//! A link is an RPC stream. A chunk holds its credit on the sender until the receiver has consumed
+//! it. Barriers need no credit, and one for many channels is sent once. A broken link is not
+//! reconnected: messages in flight are lost, so every job that uses it fails and its rebuild opens
+//! a new link. Messages carry the receiver's build attempt, so those for an earlier build are
+//! discarded.
 
 use crate::chain::ShardFailure;
 use crate::credit::CreditPermit;

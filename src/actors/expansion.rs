@@ -1,17 +1,20 @@
 //! Fails a job that expands one input chunk into more than fits in memory.
 //!
-//! A barrier cannot pass in the middle of a chunk, and operators hold an epoch's changes until its barrier. Set-returning functions and large computed
-//! values stream, so a job that filters or aggregates them needs little memory. One that keeps them all fails with 53200 and is quarantined, so that the
-//! other jobs go on.
+//! A barrier cannot pass in the middle of a chunk, and operators hold an epoch's changes until its
+//! barrier. Set-returning functions and large computed values stream, so a job that filters or
+//! aggregates them needs little memory. One that keeps them all fails with 53200 and is
+//! quarantined, so that the other jobs go on.
 
 use eddyline_types::{Error, Result, SqlState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Divisors of the process's memory limit: the expansion of one chunk at which monitoring starts, and the most that the job may then hold.
+/// Divisors of the process's memory limit: the expansion of one chunk at which monitoring starts,
+/// and the most that the job may then hold.
 const WATCHED_SHARE: u64 = 32;
 const HELD_SHARE: u64 = 3;
-/// The same for rows of at least `WIDE_ROW_BYTES`, of which more bytes are in flight between operators.
+/// The same for rows of at least `WIDE_ROW_BYTES`, of which more bytes are in flight between
+/// operators.
 const HELD_SHARE_OF_WIDE_ROWS: u64 = 4;
 const WIDE_ROW_BYTES: usize = 1024;
 /// Bytes that enter the operators of a watched shard between two measurements.
@@ -24,7 +27,8 @@ pub struct JobExpansion {
     expanding: AtomicU64,
     /// Those among them where an operator other than a join did.
     generating: AtomicU64,
-    /// Shards where a join has made many narrow rows of one chunk. The join itself fails then, so that it can name the key.
+    /// Shards where a join has made many narrow rows of one chunk. The join itself fails then, so
+    /// that it can name the key.
     multiplying: AtomicU64,
     /// By how many bytes the operators of all shards have grown in their current epochs.
     grown: AtomicU64,
@@ -94,17 +98,20 @@ impl ShardExpansion {
             || self.job.multiplying.load(Ordering::Relaxed) > 0
     }
 
-    /// The memory limit, if writing the epoch's changes would exceed it. The resident size shows that only while they are sorted.
+    /// The memory limit, if writing the epoch's changes would exceed it. The resident size shows
+    /// that only while they are sorted.
     pub fn exceeded(&self) -> Option<u64> {
         (self.job.grown.load(Ordering::Relaxed) > self.join_limit()).then_some(self.limit)
     }
 
-    /// Updating a row with many matches is ordinary use, so a join fails only when it endangers the process.
+    /// Updating a row with many matches is ordinary use, so a join fails only when it endangers the
+    /// process.
     fn join_limit(&self) -> u64 {
         self.limit / 3 * 2
     }
 
-    /// A chunk has entered an operator of a watched job. `growth` measures what the shard's operators hold beyond what they did at the last barrier.
+    /// A chunk has entered an operator of a watched job. `growth` measures what the shard's
+    /// operators hold beyond what they did at the last barrier.
     pub fn note_input(
         &mut self,
         bytes: usize,

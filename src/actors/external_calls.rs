@@ -1,7 +1,9 @@
-//! Makes the external calls of one operator in a background task. Outages are retried indefinitely and never delay a barrier.
+//! Makes the external calls of one operator in a background task. Outages are retried indefinitely
+//! and never delay a barrier.
 //!
-//! A batch that fails while a probe succeeds is halved until the row at fault is alone. That row then waits apart from the others.
-//! Each request in flight is settled when it ends, so a slow one holds only its own place.
+//! A batch that fails while a probe succeeds is halved until the row at fault is alone. That row
+//! then waits apart from the others. Each request in flight is settled when it ends, so a slow one
+//! holds only its own place.
 
 use crate::shard_registry::ShardRegistry;
 use arrow::array::ArrayRef;
@@ -25,7 +27,8 @@ pub type OpenEndpoint =
 const BACKOFF_RANGE: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(10)];
 /// A request that takes longer shows in the job's status.
 const SLOW_REQUEST: Duration = Duration::from_secs(3);
-/// How often an exhausted budget is checked: its period follows the wall clock, and the calls may be withdrawn.
+/// How often an exhausted budget is checked: its period follows the wall clock, and the calls may
+/// be withdrawn.
 const BUDGET_POLL: Duration = Duration::from_millis(250);
 /// A row on which a working endpoint fails so often counts as rejected.
 const MAX_FAILURES: u32 = 6;
@@ -37,7 +40,8 @@ struct CallBatch {
     calls: Vec<PendingCall>,
     /// How often a working endpoint has failed on just these.
     failures: u32,
-    /// Why their last request has failed, and whether it was a rejection. The next request is then a probe.
+    /// Why their last request has failed, and whether it was a rejection. The next request is then
+    /// a probe.
     fault: Option<(Error, bool)>,
 }
 
@@ -123,7 +127,8 @@ impl CallWorker {
         each.unzip()
     }
 
-    /// Until all inputs are loaded, a row may pass a join or a filter that excludes it in the end. Its arguments must not be sent.
+    /// Until all inputs are loaded, a row may pass a join or a filter that excludes it in the end.
+    /// Its arguments must not be sent.
     async fn wait_for_backfill(&self) {
         let mut catalog = self.shard_registry.config().catalog.clone();
         // An error means that the node is stopping.
@@ -265,7 +270,8 @@ impl CallWorker {
         }
     }
 
-    /// Takes a batch that may be at fault. A probe after a backoff would blame it for an outage that has ended since.
+    /// Takes a batch that may be at fault. A probe after a backoff would blame it for an outage
+    /// that has ended since.
     fn probe_after(&mut self, batch: CallBatch, error: Error, is_final: bool) {
         let fault = (self.paused_until <= clock::now()).then_some((error, is_final));
         self.batches.push(CallBatch { fault, ..batch });

@@ -1,7 +1,8 @@
 //! Calls the function of one operator, and decides how long barriers wait for it.
 //!
-//! They wait while the function keeps returning. They pass when it is unavailable, when one call takes long, or when rows are stopped
-//! repeatedly, so that a faulty function delays only its own view.
+//! They wait while the function keeps returning. They pass when it is unavailable, when one call
+//! takes long, or when rows are stopped repeatedly, so that a faulty function delays only its own
+//! view.
 
 use crate::shard_registry::ShardRegistry;
 use eddyline_env::clock::{self, Instant};
@@ -101,7 +102,8 @@ impl FunctionCaller {
         }
     }
 
-    /// Whether one call has taken too long. A new view is complete when CREATE returns, unless its function fails.
+    /// Whether one call has taken too long. A new view is complete when CREATE returns, unless its
+    /// function fails.
     fn is_overdue(&self, waited: Duration) -> bool {
         let catalog = self.shard_registry.config().catalog.borrow();
         let is_running =

@@ -1,4 +1,5 @@
-//! Where tasks run: on actix arbiters in the node, in a seeded loop in tests, on the only thread of a simulated cluster.
+//! Where tasks run: on actix arbiters in the node, in a seeded loop in tests, on the only thread of
+//! a simulated cluster.
 
 use crate::message::{MailboxMessage, ShardAddress};
 use eddyline_env::spawn;
@@ -8,7 +9,8 @@ use tokio::sync::mpsc;
 
 /// Runs the tasks of shards and the I/O of the worker.
 pub trait TaskHost: Send + Sync {
-    /// Starts the task of a shard; what is posted to the result must appear in `inbox`, in order. `placement` is any number; equal ones run on one thread.
+    /// Starts the task of a shard; what is posted to the result must appear in `inbox`, in order.
+    /// `placement` is any number; equal ones run on one thread.
     fn start(
         &self,
         placement: u32,

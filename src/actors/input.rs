@@ -1,7 +1,7 @@
 //! Input of shards without input channels: a source's reader or DML statements.
 //!
-//! A source's reader runs on the shared runtime a few batches ahead of the shard; its offsets are state, written at checkpoints in the
-//! epoch of the rows that they stand for.
+//! A source's reader runs on the shared runtime a few batches ahead of the shard; its offsets are
+//! state, written at checkpoints in the epoch of the rows that they stand for.
 
 use crate::backfill_throttle::BacklogThrottle;
 use crate::dml::DmlQueue;
@@ -280,7 +280,8 @@ impl SourceInput {
         }
     }
 
-    /// The table of offsets: `(split utf8, offset utf8)`, a singleton that every shard reads and in which it writes its own splits.
+    /// The table of offsets: `(split utf8, offset utf8)`, a singleton that every shard reads and in
+    /// which it writes its own splits.
     pub fn offsets_table(&self) -> TableId {
         self.offsets_table
     }

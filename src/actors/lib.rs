@@ -1,8 +1,12 @@
-//! The stream engine: the task of a shard, its actor shell, dispatch and the worker that builds domains. The sole home of actix.
+//! The stream engine: the task of a shard, its actor shell, dispatch and the worker that builds
+//! domains. The sole home of actix.
 //!
-//! What happens to rows is in `eddyline_operators`. Reading order: [`message`], [`credit`], [`aligner`], [`dispatch`] (how rows travel); [`chain`],
-//! [`expansion`], [`input`], [`state`], [`error_log`] and [`task`] (the loop of one shard); [`shard_registry`], [`collector`], [`uploads`], [`sink_delivery`], `external_calls`, `function_calls`, [`builder`] and [`worker`] (all shards of a node, and meta); [`exchange`] (shards of other nodes);
-//! [`host`], `shard` and `arbiters` (where it runs); [`compaction`] (the store's background work).
+//! What happens to rows is in `eddyline_operators`. Reading order: [`message`], [`credit`],
+//! [`aligner`], [`dispatch`] (how rows travel); [`chain`], [`expansion`], [`input`], [`state`],
+//! [`error_log`] and [`task`] (the loop of one shard); [`shard_registry`], [`collector`],
+//! [`uploads`], [`sink_delivery`], `external_calls`, `function_calls`, [`builder`] and [`worker`]
+//! (all shards of a node, and meta); [`exchange`] (shards of other nodes); [`host`], `shard` and
+//! `arbiters` (where it runs); [`compaction`] (the store's background work).
 //! Actix is known to `shard`, `arbiters` and `compaction` only.
 
 pub mod aligner;

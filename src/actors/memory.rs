@@ -1,7 +1,8 @@
 //! Keeps the cached operator state of a node near a memory limit.
 //!
-//! Each shard reports its usage at every barrier. Above the limit, each evicts proportionally at its next checkpoint, when its state
-//! tables hold everything evicted. Cache misses are read back from them.
+//! Each shard reports its usage at every barrier. Above the limit, each evicts proportionally at
+//! its next checkpoint, when its state tables hold everything evicted. Cache misses are read back
+//! from them.
 
 use crate::expansion::{JobExpansion, ShardExpansion};
 use parking_lot::Mutex;
@@ -11,7 +12,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Fraction of the limit to evict down to. Eviction rewrites the retained state, so it should not run at every checkpoint.
+/// Fraction of the limit to evict down to. Eviction rewrites the retained state, so it should not
+/// run at every checkpoint.
 const EVICTION_TARGET: f64 = 0.75;
 const IDLE_AFTER: Duration = Duration::from_millis(200);
 /// Less is not worth waking a shard for.
@@ -93,7 +95,8 @@ impl StateMemory {
 }
 
 impl ShardMemory {
-    /// Waits until an idle shard should evict. It gets no checkpoints, so its state would otherwise crowd out that of busy ones.
+    /// Waits until an idle shard should evict. It gets no checkpoints, so its state would otherwise
+    /// crowd out that of busy ones.
     pub async fn idle_eviction(&self) {
         if self.held < MIN_IDLE_BYTES {
             return std::future::pending().await;

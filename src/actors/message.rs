@@ -1,7 +1,9 @@
-//! What travels between shards: chunks with their credit, and barriers. One queue and one order per channel.
+//! What travels between shards: chunks with their credit, and barriers. One queue and one order per
+//! channel.
 //!
-//! A channel is one (edge, sending shard) pair as one receiving shard sees it; it is numbered when the receiver is built.
-//! Invariant: what was posted on a channel arrives in the order of posting, and chunks never arrive without a credit.
+//! A channel is one (edge, sending shard) pair as one receiving shard sees it; it is numbered when
+//! the receiver is built. Invariant: what was posted on a channel arrives in the order of posting,
+//! and chunks never arrive without a credit.
 
 use crate::credit::CreditPermit;
 use eddyline_protocol::Barrier;
@@ -40,11 +42,13 @@ pub enum MailboxMessage {
     },
     /// A barrier for a shard without input channels, from the worker.
     Inject(Arc<InjectedBarrier>),
-    /// A barrier that skips this shard's job. The shard only passes it on to those of its readers that are among these jobs.
+    /// A barrier that skips this shard's job. The shard only passes it on to those of its readers
+    /// that are among these jobs.
     Relay(Arc<InjectedBarrier>, Arc<[JobId]>),
 }
 
-/// The address of a shard. Posting never waits; a message to a shard that ended is dropped (its permit returns).
+/// The address of a shard. Posting never waits; a message to a shard that ended is dropped (its
+/// permit returns).
 pub trait ShardAddress: Send + Sync {
     /// Puts a message into the shard's mailbox.
     fn post(&self, input: MailboxMessage);

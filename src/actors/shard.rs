@@ -1,7 +1,9 @@
-//! `ShardActor`: the mailbox of a shard on an actix arbiter. A shell: its handler only hands messages to the task, which runs beside it on the same thread.
+//! `ShardActor`: the mailbox of a shard on an actix arbiter. A shell: its handler only hands
+//! messages to the task, which runs beside it on the same thread.
 //!
-//! The only file that calls `do_send`, which is unbounded and never waits: credits bound the chunks, and barriers are few.
-//! `send` is never used: parked senders reorder, and awaiting the answer is stop-and-wait.
+//! The only file that calls `do_send`, which is unbounded and never waits: credits bound the
+//! chunks, and barriers are few. `send` is never used: parked senders reorder, and awaiting the
+//! answer is stop-and-wait.
 
 use crate::message::{MailboxMessage, ShardAddress};
 use actix::{Actor, ActorContext, Addr, AsyncContext, Context, Handler, Message};
@@ -46,7 +48,8 @@ impl Actor for ShardActor {
     fn started(&mut self, ctx: &mut Self::Context) {
         if let Some(task) = self.task.take() {
             let own = ctx.address();
-            // Not `ctx.spawn`: a future of the context would be starved by waits of the same context.
+            // Not `ctx.spawn`: a future of the context would be starved by waits of the same
+            // context.
             actix_rt::spawn(async move {
                 task.await;
                 own.do_send(TaskFinished);

@@ -1,7 +1,8 @@
 //! The registry of this node's jobs and shards, and the link between them and meta.
 //!
-//! Shards report barriers, failures and new rows here and look up their receivers; meta's commands are executed here. One lock guards the
-//! entries. It is never held across an await, and messages are posted under it only where their order matters (barriers).
+//! Shards report barriers, failures and new rows here and look up their receivers; meta's commands
+//! are executed here. One lock guards the entries. It is never held across an await, and messages
+//! are posted under it only where their order matters (barriers).
 //! Invariant: a job's shards are either all registered or none is.
 
 use crate::backfill_throttle::BackfillBudget;
@@ -118,7 +119,8 @@ pub struct JobEntry {
     pub built_by: u64,
     /// The generation of its epochs.
     pub generation: u64,
-    /// The last barrier that was sent to it. After a split, `domain` is out of date until the next one.
+    /// The last barrier that was sent to it. After a split, `domain` is out of date until the next
+    /// one.
     pub last_barrier: Epoch,
     /// The last barrier that one of its shards has acknowledged as awake.
     pub awake_at: Epoch,
@@ -312,7 +314,8 @@ impl ShardRegistry {
         self.report(ExecutorEvent::Wake { job, after });
     }
 
-    /// The dispatcher of an edge for one shard; `None` if the receiving job was dropped concurrently.
+    /// The dispatcher of an edge for one shard; `None` if the receiving job was dropped
+    /// concurrently.
     pub fn connect(
         &self,
         edge: &Edge,
@@ -450,7 +453,8 @@ impl ShardRegistry {
         fragment.shards.iter().find(|s| s.shard == shard).map(|s| s.post.clone())
     }
 
-    /// Cancels the work of dropped jobs, so that it does not delay the barrier that stops their shards.
+    /// Cancels the work of dropped jobs, so that it does not delay the barrier that stops their
+    /// shards.
     pub fn cancel_jobs(&self, jobs: &[JobId]) {
         let registry = self.registry.lock();
         for shard in jobs.iter().flat_map(|job| registry.fragments_of(*job)).flat_map(|f| &f.shards)
@@ -459,8 +463,9 @@ impl ShardRegistry {
         }
     }
 
-    /// Records whether a barrier finds a shard reading its snapshot. Returns whether that is known of any shard of the job.
-    /// The job then becomes visible only with a checkpoint from this epoch on.
+    /// Records whether a barrier finds a shard reading its snapshot. Returns whether that is known
+    /// of any shard of the job. The job then becomes visible only with a checkpoint from this epoch
+    /// on.
     pub fn note_backfilling(&self, job: JobId, epoch: Epoch, is_reading: bool) -> bool {
         self.registry.lock().jobs.get_mut(&job).is_some_and(|entry| {
             if is_reading {
@@ -586,7 +591,8 @@ impl ShardRegistry {
         self.report(ExecutorEvent::Stalled { domain, attempt, error });
     }
 
-    /// Handles a shard failure. During the build, `build` returns it; afterwards it is reported to meta, once per attempt.
+    /// Handles a shard failure. During the build, `build` returns it; afterwards it is reported to
+    /// meta, once per attempt.
     pub fn failed(&self, job: JobId, failure: &ShardFailure) {
         let registry = self.registry.lock();
         let Some(entry) = registry.jobs.get(&job).filter(|e| e.is_built) else { return };
@@ -595,7 +601,8 @@ impl ShardRegistry {
         self.fail_domain(domain, attempt, job, failure.operator.clone(), failure.error.clone());
     }
 
-    /// Asks meta to detach a job. `false`: it reads no other job, so there is nothing to detach it from.
+    /// Asks meta to detach a job. `false`: it reads no other job, so there is nothing to detach it
+    /// from.
     pub fn operator_failed(&self, job: JobId, failure: &ShardFailure) -> bool {
         let registry = self.registry.lock();
         let Some(entry) = registry

@@ -1,10 +1,12 @@
 //! Delivers the committed part of a sink's log to its target.
 //!
-//! One task per sink, on the shared runtime. It reads the log as an ordinary reader from the target's position, so a slow or unavailable
-//! target neither delays barriers nor pins an old version. Failures are retried on a new connection. The log's writer truncates what was delivered.
+//! One task per sink, on the shared runtime. It reads the log as an ordinary reader from the
+//! target's position, so a slow or unavailable target neither delays barriers nor pins an old
+//! version. Failures are retried on a new connection. The log's writer truncates what was
+//! delivered.
 //!
-//! A row that the target rejects is sent again, stops the sink, or becomes an error record, as `on_error` says. The record is durable before
-//! the row can no longer be sent again.
+//! A row that the target rejects is sent again, stops the sink, or becomes an error record, as
+//! `on_error` says. The record is durable before the row can no longer be sent again.
 
 use crate::shard_registry::ShardRegistry;
 use crate::sink_progress::SinkProgressRow;
@@ -154,7 +156,8 @@ impl SinkDelivery {
             let mut options = self.options.clone();
             let error = tokio::select! {
                 biased;
-                // The next writer resumes from the target's position, which covers writes in flight.
+                // The next writer resumes from the target's position, which covers writes in
+                // flight.
                 Ok(()) = options.changed() => {
                     self.node.spec = options.borrow_and_update().clone();
                     self.options = options;
@@ -421,7 +424,8 @@ impl SinkDelivery {
             let message = format!(
                 "the target has {taken} changes of this sink, which has written only {written}"
             );
-            let hint = "After a restore the target is ahead, and new changes would be skipped. Create the sink again.";
+            let hint = "After a restore the target is ahead, and new changes would be skipped. \
+                        Create the sink again.";
             return Err(Error::user(TARGET_DIVERGED, message).with_hint(hint));
         }
         if restored_end.is_some() {
@@ -527,7 +531,8 @@ impl SinkDelivery {
             .collect()
     }
 
-    /// Hands rejected rows to the log's writer as error records. The result has them marked as skipped.
+    /// Hands rejected rows to the log's writer as error records. The result has them marked as
+    /// skipped.
     fn record(&self, changes: SinkChanges, rejected: Vec<(usize, Error)>) -> SinkChanges {
         let mut kinds = changes.kinds.values().to_vec();
         let start = changes.end - kinds.len() as i64;
@@ -578,7 +583,8 @@ impl SinkDelivery {
         versions.changed().await.map_err(|_| Error::cancelled("the store was closed"))
     }
 
-    /// Progress at a commit without a partial source transaction, once the transaction that creates the sink has committed.
+    /// Progress at a commit without a partial source transaction, once the transaction that creates
+    /// the sink has committed.
     async fn whole_progress(&self) -> Result<Option<SinkProgressRow>> {
         let mut catalog = self.shard_registry.config().catalog.clone();
         loop {

@@ -1,7 +1,8 @@
-//! How a task answers its operators' requests for state: scans and point reads of the store, within the shard's vnodes.
+//! How a task answers its operators' requests for state: scans and point reads of the store, within
+//! the shard's vnodes.
 //!
-//! On arbiters the I/O runs on the shared runtime, a few batches ahead, so that neither waiting nor decoding holds the arbiter;
-//! in the deterministic loop it runs in the task itself.
+//! On arbiters the I/O runs on the shared runtime, a few batches ahead, so that neither waiting nor
+//! decoding holds the arbiter; in the deterministic loop it runs in the task itself.
 
 use arrow::array::{Array, ArrayRef, BinaryArray, RecordBatch, UInt64Array};
 use arrow::compute;
@@ -58,7 +59,8 @@ pub struct StateReader {
 }
 
 impl StateReader {
-    /// A reader of `tables` for the shard that owns `vnodes`, starting from `base`. `inline`: no I/O on the shared runtime.
+    /// A reader of `tables` for the shard that owns `vnodes`, starting from `base`. `inline`: no
+    /// I/O on the shared runtime.
     pub fn new(
         store: Store,
         tables: BTreeMap<TableId, Arc<TableDesc>>,

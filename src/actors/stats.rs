@@ -1,4 +1,5 @@
-//! Shard and operator statistics. Written by the shard's task, read by the system catalog and the metrics.
+//! Shard and operator statistics. Written by the shard's task, read by the system catalog and the
+//! metrics.
 
 use eddyline_protocol::codec::{added_in, since};
 use eddyline_protocol::control::JobStats;
@@ -152,7 +153,8 @@ pub struct OperatorDetail {
 }
 
 impl OperatorStats {
-    /// Takes the watermarks of a barrier, and counts the rows that were set aside since the last one.
+    /// Takes the watermarks of a barrier, and counts the rows that were set aside since the last
+    /// one.
     pub(crate) fn report_watermarks(&self, latest: Vec<WatermarkStatus>, job: &str) {
         if latest.is_empty() {
             return;
@@ -193,7 +195,8 @@ pub(crate) fn get(counter: &AtomicU64) -> u64 {
     counter.load(Ordering::Relaxed)
 }
 
-/// Adds a shard's statistics to its job's. Rows exchanged between fragments of the job are not counted.
+/// Adds a shard's statistics to its job's. Rows exchanged between fragments of the job are not
+/// counted.
 pub(crate) fn add_to_job(job: &mut JobStats, shard: &ShardStats, is_entry: bool, is_output: bool) {
     job.shards += 1;
     // A stalled call explains more than a slow one.

@@ -1,8 +1,10 @@
-//! The task of a shard: one async loop that owns head, chain and edges with plain `&mut self`, and takes one message at a time.
+//! The task of a shard: one async loop that owns head, chain and edges with plain `&mut self`, and
+//! takes one message at a time.
 //!
-//! It knows nothing of actix, of threads or of other shards' insides, so the same loop runs on arbiters and in the deterministic test loop.
-//! Order at a barrier, which the rest relies on: chain closed, rows flushed, writes in the store, edges attached, barrier passed on,
-//! edges of dropped jobs removed, the worker told.
+//! It knows nothing of actix, of threads or of other shards' insides, so the same loop runs on
+//! arbiters and in the deterministic test loop.
+//! Order at a barrier, which the rest relies on: chain closed, rows flushed, writes in the store,
+//! edges attached, barrier passed on, edges of dropped jobs removed, the worker told.
 
 use crate::aligner::{AlignedInput, BarrierAligner};
 use crate::backfill_throttle::BackfillThrottle;
@@ -27,10 +29,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
-/// A source stays awake for this long after its last rows, so that a steady stream is never held back.
+/// A source stays awake for this long after its last rows, so that a steady stream is never held
+/// back.
 const SOURCE_AWAKE_NANOS: u64 = 1_000_000_000;
 
-/// Whether a source shard may emit rows. It may only if meta knows that the next barrier must include its job.
+/// Whether a source shard may emit rows. It may only if meta knows that the next barrier must
+/// include its job.
 #[derive(Default)]
 pub enum SourceActivity {
     #[default]
@@ -100,7 +104,8 @@ enum ShardEvent {
 }
 
 impl ShardTask {
-    /// Loads the state, signals `ready`, and runs until a barrier drops the job or all senders are dropped.
+    /// Loads the state, signals `ready`, and runs until a barrier drops the job or all senders are
+    /// dropped.
     pub async fn run(mut self, ready: oneshot::Sender<()>) -> Result<(), ShardFailure> {
         self.ctx.slice_started = clock::monotonic_nanos();
         self.load().await?;
@@ -140,7 +145,8 @@ impl ShardTask {
         Ok(())
     }
 
-    /// The next event, by priority: messages, source input, background work. Flushes buffered output when idle.
+    /// The next event, by priority: messages, source input, background work. Flushes buffered
+    /// output when idle.
     async fn next(&mut self) -> Result<ShardEvent, ShardFailure> {
         if self.input.is_open() {
             let input_event = self.input.wait(self.ctx.reader.gate()).await;
@@ -160,7 +166,8 @@ impl ShardTask {
                 return Ok(ShardEvent::Aligned(aligned));
             }
             if !has_yielded {
-                // The mailbox's handler may have messages that it could not hand over while this task was busy.
+                // The mailbox's handler may have messages that it could not hand over while this
+                // task was busy.
                 has_yielded = true;
                 yield_once().await;
                 continue;
@@ -219,8 +226,9 @@ impl ShardTask {
 
     /// Returns whether the task continues.
     async fn handle(&mut self, event: ShardEvent) -> Result<bool, ShardFailure> {
-        // A new job's edges must be connected before it can emit: at its first barrier, or at a chunk from a backfill that has already
-        // passed that barrier. All shards of the job are registered by now.
+        // A new job's edges must be connected before it can emit: at its first barrier, or at a
+        // chunk from a backfill that has already passed that barrier. All shards of the job are
+        // registered by now.
         let edges = std::mem::take(&mut self.edges);
         self.connect(edges).map_err(ShardFailure::of_shard("Dispatch"))?;
         self.is_state_written &= !matches!(
@@ -284,7 +292,8 @@ impl ShardTask {
         Ok(true)
     }
 
-    /// After an operator's own failure the shard keeps passing barriers, so that meta can detach its job without a rollback.
+    /// After an operator's own failure the shard keeps passing barriers, so that meta can detach
+    /// its job without a rollback.
     fn isolate_failure(&self, failure: ShardFailure) -> Result<(), ShardFailure> {
         if !self.chain.is_broken()
             || !self.shard_registry.operator_failed(self.identity.job, &failure)
@@ -313,7 +322,8 @@ impl ShardTask {
                 // A heartbeat needs no barrier.
                 let has_progress = !batch.offsets.is_empty() || !batch.errors.is_empty();
                 self.enter(rows, has_progress);
-                // Meta takes a checkpoint after an epoch with rows, and offsets and error records need one too.
+                // Meta takes a checkpoint after an epoch with rows, and offsets and error records
+                // need one too.
                 self.entered = self.entered.max(has_progress.into());
                 self.ctx.errors.take(&self.identity.head, &mut batch.errors);
                 if matches!(&self.input, ShardInput::Source(source) if source.has_watermark()) {
@@ -353,7 +363,8 @@ impl ShardTask {
         Ok(())
     }
 
-    /// Processes the input that has waited for this barrier. Returns the statements that wait for its epoch.
+    /// Processes the input that has waited for this barrier. Returns the statements that wait for
+    /// its epoch.
     async fn waiting_input(
         &mut self,
         epoch: Epoch,
@@ -423,7 +434,8 @@ impl ShardTask {
             self.apply_difference(None).await?;
         }
         let replies = self.waiting_input(barrier.epoch).await?;
-        // What is upstream of the barrier is readable at its epoch: a backfill reads its first page in here.
+        // What is upstream of the barrier is readable at its epoch: a backfill reads its first page
+        // in here.
         self.ctx.reader.last_barrier = barrier.epoch;
         self.apply_options(barrier);
         let is_reading = self.started && self.throttle.is_some() && !self.chain.is_backfilled();
@@ -634,7 +646,8 @@ fn add_queue(task: &ShardTask) {
     }
 }
 
-/// Statements that go through the chain together: their order matters only where a key is changed twice, and chunks keep the order of rows.
+/// Statements that go through the chain together: their order matters only where a key is changed
+/// twice, and chunks keep the order of rows.
 #[derive(Default)]
 struct DmlBatch {
     inserts: Vec<Chunk>,

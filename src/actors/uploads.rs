@@ -1,8 +1,9 @@
 //! Uploads a domain's checkpoints concurrently and reports them in epoch order.
 //!
-//! One task per build of a domain, on the shared runtime. Uploads start in epoch order, since each takes the rows that no earlier one took.
-//! The task exits when its queue closes or it is stopped. A failed upload fails the domain, unless the object store is unavailable or
-//! full: that is no job's fault and is retried.
+//! One task per build of a domain, on the shared runtime. Uploads start in epoch order, since each
+//! takes the rows that no earlier one took.
+//! The task exits when its queue closes or it is stopped. A failed upload fails the domain, unless
+//! the object store is unavailable or full: that is no job's fault and is retried.
 
 use crate::shard_registry::ShardRegistry;
 use eddyline_env::{clock, failpoint};
@@ -17,7 +18,8 @@ use tokio_util::sync::CancellationToken;
 /// Doubles after each failure.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
-/// A longer upload is reported as stalled, so that meta pauses the sources and waits instead of rolling back.
+/// A longer upload is reported as stalled, so that meta pauses the sources and waits instead of
+/// rolling back.
 const STALL_THRESHOLD: Duration = Duration::from_secs(60);
 
 /// A checkpoint that all shards have passed.

@@ -1,4 +1,5 @@
-//! The worker: the handle of a node's stream engine. Meta commands it as an `ShardExecutor`, statements enter it as a `DmlSink`.
+//! The worker: the handle of a node's stream engine. Meta commands it as an `ShardExecutor`,
+//! statements enter it as a `DmlSink`.
 
 use crate::arbiters::ArbiterPool;
 use crate::backfill_throttle::BackfillBudget;
@@ -116,7 +117,8 @@ pub struct StreamWorker {
 }
 
 impl StreamWorker {
-    /// Starts the threads. Reports to meta through `events`. Must be called where `eddyline_env::spawn` finds a runtime.
+    /// Starts the threads. Reports to meta through `events`. Must be called where
+    /// `eddyline_env::spawn` finds a runtime.
     pub fn start(
         config: WorkerConfig,
         store: Store,
@@ -150,7 +152,8 @@ impl StreamWorker {
         }
     }
 
-    /// Serves a stream of [`crate::exchange::EXCHANGE`]: messages of another node's shards for those here.
+    /// Serves a stream of [`crate::exchange::EXCHANGE`]: messages of another node's shards for
+    /// those here.
     pub async fn serve_exchange(&self, stream: &mut RpcStream) -> Result<()> {
         crate::exchange::serve(&self.shard_registry, stream).await
     }
@@ -274,7 +277,8 @@ impl ShardRegistry {
             let leaving: BTreeSet<&JobId> = jobs.iter().collect();
             let mut domains: BTreeSet<DomainId> =
                 jobs.iter().filter_map(|j| registry.jobs.get(j)).map(|e| e.domain).collect();
-            // Uploads of the domain would commit what is being dropped. A domain goes on if only a job that waits to be attached leaves.
+            // Uploads of the domain would commit what is being dropped. A domain goes on if only a
+            // job that waits to be attached leaves.
             for (_, entry) in registry.jobs.iter().filter(|(id, _)| !leaving.contains(id)) {
                 domains.remove(&entry.domain);
             }

@@ -1,4 +1,5 @@
-//! `eddyline bench kv`: the state store alone, with keys of 16 bytes and values of 100, as key-value engines are measured.
+//! `eddyline bench kv`: the state store alone, with keys of 16 bytes and values of 100, as
+//! key-value engines are measured.
 //!
 //! Results are in CPU time of the whole process, so a load includes the compactions that it causes.
 

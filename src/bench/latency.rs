@@ -1,5 +1,5 @@
-//! `eddyline bench latency`: latency of sequential statements, and idle CPU usage, with durable state on the local disk.
-//! All statements use the Postgres wire protocol.
+//! `eddyline bench latency`: latency of sequential statements, and idle CPU usage, with durable
+//! state on the local disk. All statements use the Postgres wire protocol.
 
 use super::process;
 use crate::config::Flags;
@@ -63,7 +63,12 @@ async fn measure(args: &LatencyArgs, writer: &Client, reader: &Client) -> Result
             .batch_execute(&format!("CREATE TABLE empty{n} (k BIGINT PRIMARY KEY, v BIGINT)"))
             .await?;
         let start = clock::now();
-        writer.batch_execute(&format!("CREATE MATERIALIZED VIEW of_empty{n} AS SELECT v, count(*) AS n FROM empty{n} GROUP BY v")).await?;
+        writer
+            .batch_execute(&format!(
+                "CREATE MATERIALIZED VIEW of_empty{n} AS SELECT v, count(*) AS n FROM empty{n} \
+                 GROUP BY v"
+            ))
+            .await?;
         times.push(start.elapsed());
         writer.batch_execute(&format!("DROP TABLE empty{n} CASCADE")).await?;
     }
@@ -78,7 +83,8 @@ async fn measure(args: &LatencyArgs, writer: &Client, reader: &Client) -> Result
         let start = clock::now();
         writer.batch_execute(&format!("INSERT INTO t VALUES ({n}, 1)")).await?;
         answered.push(start.elapsed());
-        // A second session does not wait for the write, and reading the view measures the whole pipeline.
+        // A second session does not wait for the write, and reading the view measures the whole
+        // pipeline.
         loop {
             let rows = reader.simple_query("SELECT n FROM v WHERE v = 1").await?;
             let seen = rows.iter().find_map(|m| {

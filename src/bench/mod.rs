@@ -1,4 +1,5 @@
-//! `eddyline bench ...`: drivers that measure the whole engine, one JSON object per line with `--json`.
+//! `eddyline bench ...`: drivers that measure the whole engine, one JSON object per line with
+//! `--json`.
 
 mod kv;
 mod latency;

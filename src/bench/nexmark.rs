@@ -1,7 +1,9 @@
-//! `eddyline bench nexmark`: Nexmark queries through the whole engine: source, actors, store, durable checkpoints.
+//! `eddyline bench nexmark`: Nexmark queries through the whole engine: source, actors, store,
+//! durable checkpoints.
 //!
-//! One query runs in one process (several are run as children), so that CPU time and peak memory are its own. The clock runs from the
-//! statement that creates the query until a checkpoint behind its last row is committed.
+//! One query runs in one process (several are run as children), so that CPU time and peak memory
+//! are its own. The clock runs from the statement that creates the query until a checkpoint behind
+//! its last row is committed.
 
 use super::process;
 use crate::config::Flags;
@@ -53,7 +55,9 @@ const QUERIES: &[NexmarkQuery] = &[
 ];
 
 /// The side table of q13: 10,000 rows.
-const SIDE_INPUT: &str = "CREATE TABLE side_input (key BIGINT PRIMARY KEY, value VARCHAR); INSERT INTO side_input SELECT k, 'v' || k FROM generate_series(0, 9999) k; FLUSH";
+const SIDE_INPUT: &str = "CREATE TABLE side_input (key BIGINT PRIMARY KEY, value VARCHAR); INSERT \
+                          INTO side_input SELECT k, 'v' || k FROM generate_series(0, 9999) k; \
+                          FLUSH";
 
 /// The input of `agg`: random keys and values.
 const PAIRS: &str = "pairs";
@@ -62,15 +66,18 @@ const PAIRS: &str = "pairs";
 pub const TABLES: [(&str, &str); 3] = [
     (
         "person",
-        "id BIGINT, name VARCHAR, email_address VARCHAR, credit_card VARCHAR, city VARCHAR, state VARCHAR, date_time TIMESTAMP, extra VARCHAR",
+        "id BIGINT, name VARCHAR, email_address VARCHAR, credit_card VARCHAR, city VARCHAR, state \
+         VARCHAR, date_time TIMESTAMP, extra VARCHAR",
     ),
     (
         "auction",
-        "id BIGINT, item_name VARCHAR, description VARCHAR, initial_bid BIGINT, reserve BIGINT, date_time TIMESTAMP, expires TIMESTAMP, seller BIGINT, category BIGINT, extra VARCHAR",
+        "id BIGINT, item_name VARCHAR, description VARCHAR, initial_bid BIGINT, reserve BIGINT, \
+         date_time TIMESTAMP, expires TIMESTAMP, seller BIGINT, category BIGINT, extra VARCHAR",
     ),
     (
         "bid",
-        "auction BIGINT, bidder BIGINT, price BIGINT, channel VARCHAR, url VARCHAR, date_time TIMESTAMP, extra VARCHAR",
+        "auction BIGINT, bidder BIGINT, price BIGINT, channel VARCHAR, url VARCHAR, date_time \
+         TIMESTAMP, extra VARCHAR",
     ),
 ];
 
@@ -95,7 +102,8 @@ pub struct NexmarkArgs {
     /// Destination of the query results
     #[arg(long, value_enum, default_value = "blackhole")]
     sink: BenchSink,
-    /// Read person.parquet, auction.parquet and bid.parquet from this directory instead of generating events
+    /// Read person.parquet, auction.parquet and bid.parquet from this directory instead of
+    /// generating events
     #[arg(long, value_name = "DIR")]
     input: Option<String>,
     /// Generate all events before timing, to exclude the generator's cost
@@ -178,7 +186,8 @@ fn report(args: &NexmarkArgs, line: &serde_json::Value) {
     }
     let get = |key: &str| line[key].as_f64().unwrap_or(f64::NAN);
     println!(
-        "{:>4}  {:>9.0} events/s  {:>9.0} events/s per core  {:>7.2} s  {:>7.2} CPU s  {:>6.0} MiB  {} rows",
+        "{:>4}  {:>9.0} events/s  {:>9.0} events/s per core  {:>7.2} s  {:>7.2} CPU s  {:>6.0} \
+         MiB  {} rows",
         line["query"].as_str().unwrap_or(""),
         get("events_per_second"),
         get("events") / get("cpu_seconds"),
@@ -206,7 +215,12 @@ async fn sources(args: &NexmarkArgs, query: &NexmarkQuery, client: &Client) -> R
         let options = format!(
             "connector = 'preload', preload.name = '{PAIRS}', preload.split.num = '{splits}'"
         );
-        client.batch_execute(&format!("CREATE SOURCE {PAIRS} (k BIGINT, v BIGINT) WITH ({options}) FORMAT PLAIN ENCODE NATIVE")).await?;
+        client
+            .batch_execute(&format!(
+                "CREATE SOURCE {PAIRS} (k BIGINT, v BIGINT) WITH ({options}) FORMAT PLAIN ENCODE \
+                 NATIVE"
+            ))
+            .await?;
         return Ok(args.events);
     }
     let watermark = if args.closing {
@@ -218,7 +232,8 @@ async fn sources(args: &NexmarkArgs, query: &NexmarkQuery, client: &Client) -> R
         let readers = query.1.iter().filter(|read| *read == table).count() as u64;
         let options = if let Some(folder) = &args.input {
             format!(
-                "connector = 'file', path = '{folder}/{table}.parquet', bounded = {}) FORMAT PLAIN ENCODE PARQUET",
+                "connector = 'file', path = '{folder}/{table}.parquet', bounded = {}) FORMAT \
+                 PLAIN ENCODE PARQUET",
                 args.closing
             )
         } else if args.preload {
@@ -228,12 +243,14 @@ async fn sources(args: &NexmarkArgs, query: &NexmarkQuery, client: &Client) -> R
             rows += readers * kind.count_in(args.events);
             eddyline_connect::preload::put(table, chunks);
             format!(
-                "connector = 'preload', preload.name = '{table}', preload.split.num = '{splits}') FORMAT PLAIN ENCODE NATIVE"
+                "connector = 'preload', preload.name = '{table}', preload.split.num = '{splits}') \
+                 FORMAT PLAIN ENCODE NATIVE"
             )
         } else {
             rows += readers * kind(table).count_in(args.events);
             format!(
-                "connector = 'nexmark', nexmark.table.type = '{table}', nexmark.event.num = '{}', nexmark.split.num = '{splits}') FORMAT PLAIN ENCODE NATIVE",
+                "connector = 'nexmark', nexmark.table.type = '{table}', nexmark.event.num = '{}', \
+                 nexmark.split.num = '{splits}') FORMAT PLAIN ENCODE NATIVE",
                 args.events
             )
         };
@@ -257,7 +274,8 @@ fn pairs(rows: u64, keys: u64) -> Vec<RecordBatch> {
     while row < rows {
         let numbers: Vec<u64> = (row..rows.min(row + CHUNK_ROWS as u64)).collect();
         row += numbers.len() as u64;
-        // Multiplying by an odd number permutes the numbers below a power of two; as keys they only have to be different and spread.
+        // Multiplying by an odd number permutes the numbers below a power of two; as keys they only
+        // have to be different and spread.
         let key = |n: u64, r: u64| {
             (if n < keys { n } else { r % keys }).wrapping_mul(0x9e37_79b9_7f4a_7c15) as i64
         };

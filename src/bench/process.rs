@@ -6,7 +6,8 @@ const TICKS_PER_SECOND: f64 = 100.0;
 /// CPU seconds, user and system, of all threads since the start.
 pub fn cpu_seconds() -> f64 {
     let Ok(text) = std::fs::read_to_string("/proc/self/stat") else { return f64::NAN };
-    // The second field is the program's name in parentheses and may hold spaces: count from behind it.
+    // The second field is the program's name in parentheses and may hold spaces: count from behind
+    // it.
     let Some((_, rest)) = text.rsplit_once(')') else { return f64::NAN };
     let ticks = |index: usize| {
         rest.split_whitespace().nth(index).and_then(|f| f.parse::<f64>().ok()).unwrap_or(f64::NAN)

@@ -1,6 +1,7 @@
 //! Settings from `EDDYLINE_*` environment variables.
 //!
-//! Other programs use the prefix too: a Kubernetes Service named `eddyline` injects `EDDYLINE_SERVICE_HOST`. An unknown variable is therefore not an error.
+//! Other programs use the prefix too: a Kubernetes Service named `eddyline` injects
+//! `EDDYLINE_SERVICE_HOST`. An unknown variable is therefore not an error.
 
 use figment::providers::Env;
 use figment::value::{Dict, Map, Value};

@@ -1,4 +1,5 @@
-//! The memory available to this process: the machine's, or less under a container's or systemd unit's limit.
+//! The memory available to this process: the machine's, or less under a container's or systemd
+//! unit's limit.
 
 use std::fs::read_to_string;
 use std::path::Path;
@@ -16,7 +17,8 @@ pub(super) fn memory_bytes(root: &Path) -> u64 {
         .fold(kib.map_or(4 << 30, |kib| kib * 1024), u64::min)
 }
 
-/// The lowest limit of a cgroup and its ancestors. `line` is `id:controllers:path`; cgroup v2 lists no controllers.
+/// The lowest limit of a cgroup and its ancestors. `line` is `id:controllers:path`; cgroup v2 lists
+/// no controllers.
 fn cgroup_limit(root: &Path, line: &str) -> Option<u64> {
     let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
     let (mount, file) = match controllers {

@@ -169,7 +169,8 @@ fn session_defaults(text: &str) -> Result<Vec<(String, String)>, ConfigError> {
     let pair = |setting: &str| match setting.split_once('=') {
         Some((name, value)) => Ok((name.trim().to_owned(), value.trim().to_owned())),
         None => Err(ConfigError(format!(
-            "session_defaults must have the form statement_timeout=1min;lock_timeout=10s, not {setting}"
+            "session_defaults must have the form statement_timeout=1min;lock_timeout=10s, not \
+             {setting}"
         ))),
     };
     settings.map(pair).collect()
@@ -206,9 +207,14 @@ impl RawSettings {
             url => url.to_owned(),
         };
         if self.read_only && (self.restore.is_empty() || cluster.is_some()) {
-            return Err(ConfigError("read_only needs restore, and a standalone server; that can also open the backup of a cluster".into()));
+            return Err(ConfigError(
+                "read_only needs restore, and a standalone server; that can also open the backup \
+                 of a cluster"
+                    .into(),
+            ));
         }
-        // A backup that is lost with the data directory is of no use. In a directory, retained files could fill the disk.
+        // A backup that is lost with the data directory is of no use. In a directory, retained
+        // files could fill the disk.
         let backup_interval = if self.store_url.is_empty() || store_url.starts_with("memory:") {
             "0s"
         } else {
@@ -273,7 +279,11 @@ impl RawSettings {
             return Err(ConfigError("roles must be set when meta is set".into()));
         }
         if meta.is_empty() {
-            return Err(ConfigError("a cluster node needs meta: the addresses of the meta nodes, e.g. a:4568,b:4568,c:4568".into()));
+            return Err(ConfigError(
+                "a cluster node needs meta: the addresses of the meta nodes, e.g. \
+                 a:4568,b:4568,c:4568"
+                    .into(),
+            ));
         }
         let roles =
             roles.iter().map(|r| r.parse().map_err(ConfigError)).collect::<Result<_, _>>()?;

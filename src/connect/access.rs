@@ -1,4 +1,5 @@
-//! Access control for the local files and object stores that sources and sinks open with the server's identity.
+//! Access control for the local files and object stores that sources and sinks open with the
+//! server's identity.
 
 use crate::file::FileLocation;
 use crate::grants::ConnectorOwner;
@@ -16,13 +17,15 @@ const SYSTEM_DIRECTORIES: &[&str] =
 const TRUST_STORES: &[&str] =
     &["/etc/ssl/certs", "/etc/ssl/cert.pem", "/etc/pki/tls/certs", "/etc/pki/ca-trust/extracted"];
 
-/// The size limit of inputs that are loaded whole: a schema with its imports, a key or certificate, a registry response, a manifest.
+/// The size limit of inputs that are loaded whole: a schema with its imports, a key or certificate,
+/// a registry response, a manifest.
 pub(crate) const MAX_WHOLE_BYTES: u64 = 16 << 20;
 
 /// The files and object stores that the server's settings allow connectors to use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AccessPolicy {
-    /// Readable directories. If empty, everything except system directories and hidden files outside the temporary directory.
+    /// Readable directories. If empty, everything except system directories and hidden files
+    /// outside the temporary directory.
     pub file_roots: Vec<PathBuf>,
     /// Object store endpoints that non-superusers may use, in addition to those of the clouds.
     pub store_endpoints: Vec<String>,
@@ -33,7 +36,8 @@ pub struct AccessPolicy {
 }
 
 impl AccessPolicy {
-    /// Rejects a connector that names a file or store that its owner may not access. `revealed` is `declared` with its secrets decrypted.
+    /// Rejects a connector that names a file or store that its owner may not access. `revealed` is
+    /// `declared` with its secrets decrypted.
     pub fn authorize(
         &self,
         declared: &ConnectorSpec,
@@ -46,10 +50,14 @@ impl AccessPolicy {
         if crate::aws::uses_machine_identity(revealed)
             && !(owner.is_superuser() && self.cloud_identity)
         {
-            return Err(permission_denied("a connector without AWS credentials would use the server's own identity in the cloud")
-                .with_hint(
-                    "Give aws.credentials.access_key_id and aws.credentials.secret_access_key; --cloud-identity allows it for superusers.",
-                ));
+            return Err(permission_denied(
+                "a connector without AWS credentials would use the server's own identity in the \
+                 cloud",
+            )
+            .with_hint(
+                "Give aws.credentials.access_key_id and aws.credentials.secret_access_key; \
+                 --cloud-identity allows it for superusers.",
+            ));
         }
         self.check(revealed, owner.is_superuser())?;
         for (option, path) in named_files(revealed) {
@@ -60,7 +68,8 @@ impl AccessPolicy {
             }
             if !owner.is_superuser() && !owner.is_file_granted(declared, option) {
                 return Err(permission_denied(&format!(
-                    "permission denied to read the file of option \"{option}\" with the server's own access"
+                    "permission denied to read the file of option \"{option}\" with the server's \
+                     own access"
                 ))
                 .with_hint("Use a superuser, or a connection that a superuser owns."));
             }
@@ -251,7 +260,8 @@ fn named_files(spec: &ConnectorSpec) -> Vec<(&str, PathBuf)> {
     files.into_iter().map(|(name, path)| (name, path_of(name, &path))).collect()
 }
 
-/// Requires explicit credentials: only superusers may use local files or the server's cloud identity.
+/// Requires explicit credentials: only superusers may use local files or the server's cloud
+/// identity.
 fn check_own_credentials(spec: &ConnectorSpec) -> Result<()> {
     match crate::connectors::place(spec)? {
         Some(place) if !has_own_credentials(&place.store_url)? => Err(own_access_denied()),

@@ -1,4 +1,5 @@
-//! A broker's connection. It writes while it waits for input, so that neither side blocks on a full socket.
+//! A broker's connection. It writes while it waits for input, so that neither side blocks on a full
+//! socket.
 
 use crate::tls::ClientSocket;
 use bytes::{Buf, BytesMut};
@@ -30,7 +31,8 @@ impl BufferedSocket {
         Pin::new(&mut self.socket).poll_flush(cx)
     }
 
-    /// Sends output until there is more input. Unless it `reads`, it returns only with an error. Cancel-safe.
+    /// Sends output until there is more input. Unless it `reads`, it returns only with an error.
+    /// Cancel-safe.
     pub async fn exchange(&mut self, reads: bool) -> io::Result<()> {
         if self.input.capacity() - self.input.len() < READ_BYTES / 4 {
             self.input.reserve(READ_BYTES);

@@ -1,4 +1,5 @@
-//! Options that all connectors have: `source_rate_limit` and `sink_rate_limit` (rows per second; 0 is a pause), `paused`, `on_error`.
+//! Options that all connectors have: `source_rate_limit` and `sink_rate_limit` (rows per second; 0
+//! is a pause), `paused`, `on_error`.
 
 use crate::options::invalid;
 use crate::rate_limit::{RowRateLimiter, SharedPace};
@@ -158,7 +159,8 @@ pub(crate) struct ThrottledReader {
 }
 
 impl ThrottledReader {
-    /// One of `count` readers that share a limit. Those with the same pace use what the others leave.
+    /// One of `count` readers that share a limit. Those with the same pace use what the others
+    /// leave.
     pub(crate) fn new(
         reader: Box<dyn SourceReader>,
         limit: u64,

@@ -36,7 +36,8 @@ struct Connector {
     name: &'static str,
     source: Option<SourceConnector>,
     sink: Option<SinkConnector>,
-    /// Options that ALTER may change, besides the common ones. A name with a trailing dot is a prefix.
+    /// Options that ALTER may change, besides the common ones. A name with a trailing dot is a
+    /// prefix.
     alterable: &'static [&'static str],
     /// The location of its files, for [`crate::access`] to authorize.
     place: Option<fn(&ConnectorSpec) -> Result<FileLocation>>,
@@ -109,7 +110,8 @@ const FILES: Connector = Connector {
 const CDC_SOURCE: SourceConnector = SourceConnector {
     replay: |_, _, _, _| {
         let error = Error::unsupported(
-            "REPLAY ERRORS is not supported for change data capture: later changes may have followed",
+            "REPLAY ERRORS is not supported for change data capture: later changes may have \
+             followed",
         );
         Box::pin(std::future::ready(Err(error.with_hint("Use ALTER TABLE ... RESNAPSHOT."))))
     },
@@ -517,7 +519,8 @@ fn sink(spec: &ConnectorSpec) -> Result<&'static SinkConnector> {
         .ok_or_else(|| unknown(spec, "sink", |connector| connector.sink.is_some()))
 }
 
-/// Checks options and columns of a source when it is created; the errors name option and value, with SQLSTATE 22023.
+/// Checks options and columns of a source when it is created; the errors name option and value,
+/// with SQLSTATE 22023.
 pub fn validate(spec: &ConnectorSpec) -> Result<()> {
     if spec.columns.is_empty() {
         return Err(Error::user(
@@ -554,7 +557,8 @@ pub fn open(spec: &ConnectorSpec, mut start: ReaderStart) -> Result<Box<dyn Sour
         Error::internal(format!("connector \"{}\" has no reader", spec.connector))
     })?;
     if common.limit == Some(0) {
-        // A paused reader holds no shared connection: on resume, the saved offsets are validated again.
+        // A paused reader holds no shared connection: on resume, the saved offsets are validated
+        // again.
         return Ok(Box::new(PausedReader));
     }
     if common.limit.is_some() {
@@ -574,7 +578,8 @@ pub fn open(spec: &ConnectorSpec, mut start: ReaderStart) -> Result<Box<dyn Sour
     })
 }
 
-/// Decodes error records with the current columns. Returns the decoded rows and the remaining errors.
+/// Decodes error records with the current columns. Returns the decoded rows and the remaining
+/// errors.
 pub async fn replay_records(
     spec: &ConnectorSpec,
     defaults: &ColumnDefaults,

@@ -18,7 +18,8 @@ const SAMPLING_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long CREATE waits for a check whose failure is only a warning.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The columns of an authorized source, from its schema or from a sample, and the name of its encoding.
+/// The columns of an authorized source, from its schema or from a sample, and the name of its
+/// encoding.
 pub async fn infer_schema(
     spec: &ConnectorSpec,
     access: &AccessPolicy,
@@ -111,7 +112,8 @@ async fn sample_topic(spec: &ConnectorSpec, access: &AccessPolicy) -> Result<Inf
     sampler.finish(&spec.encode_options)
 }
 
-/// A warning if an authorized source finds no files or topics, or does not reach its schema registry. They may still come.
+/// A warning if an authorized source finds no files or topics, or does not reach its schema
+/// registry. They may still come.
 pub async fn source_warning(spec: &ConnectorSpec, access: &AccessPolicy) -> Option<String> {
     if let Some(registry) =
         MessageFormat::parse(spec, 1).ok().and_then(|format| format.schemas.registry)

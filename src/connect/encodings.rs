@@ -1,4 +1,5 @@
-//! The registry of encodings: for each name after ENCODE, how its options are read and what it can be used for.
+//! The registry of encodings: for each name after ENCODE, how its options are read and what it can
+//! be used for.
 
 use crate::aws::glue::{self, GlueRegistry};
 use crate::file::{FileEncoding, FileOutput};
@@ -176,7 +177,8 @@ impl SchemaOrigin {
             (Some(_), None, None) if glue.is_none() => (
                 format!("ENCODE {name} needs a schema"),
                 format!(
-                    "Add schema.registry = 'http://...' or schema.location = '/path' after ENCODE {name}."
+                    "Add schema.registry = 'http://...' or schema.location = '/path' after ENCODE \
+                     {name}."
                 ),
             ),
             (None, _, Some(_)) | (_, Some(_), Some(_)) => {

@@ -12,13 +12,15 @@ use std::time::Duration;
 /// How long an issuer may take, and the least time between two requests to it.
 const ISSUE_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_MS: u64 = 1000;
-/// A rejected credential is kept until it is this old, so that a missing permission does not flood the issuer.
+/// A rejected credential is kept until it is this old, so that a missing permission does not flood
+/// the issuer.
 const MIN_AGE_MS: u64 = 10_000;
 
 /// A credential with its expiry in Unix milliseconds.
 pub(crate) type ExpiringCredential<T> = (T, u64);
 
-/// A service's reason for rejecting a credential, followed by what [`CredentialCache::invalidate`] returned.
+/// A service's reason for rejecting a credential, followed by what [`CredentialCache::invalidate`]
+/// returned.
 pub(crate) fn with_renewal_error(reason: &str, renewal_error: Option<Error>) -> String {
     renewal_error.map_or_else(
         || reason.to_owned(),
@@ -45,15 +47,16 @@ impl<T: Clone> CredentialCache<T> {
         CredentialCache(Mutex::new(BTreeMap::new()))
     }
 
-    /// Has a credential renewed early, because a service rejected it. Returns the error of the last renewal, if that failed.
+    /// Has a credential renewed early, because a service rejected it. Returns the error of the last
+    /// renewal, if that failed.
     pub fn invalidate(&self, settings: &str) -> Option<Error> {
         let entry = self.0.lock().get(settings)?.clone();
         entry.is_rejected.store(true, Ordering::Relaxed);
         entry.renewal_error.lock().clone()
     }
 
-    /// Renews a credential after half its lifetime. If that fails, the old one serves until it expires.
-    /// `settings` must hold every secret that `issue` uses.
+    /// Renews a credential after half its lifetime. If that fails, the old one serves until it
+    /// expires. `settings` must hold every secret that `issue` uses.
     pub async fn get(
         &self,
         settings: String,

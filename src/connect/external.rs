@@ -10,7 +10,8 @@ use std::time::Duration;
 pub enum CallOutcome {
     /// A result for each row of the arguments.
     Results(ArrayRef),
-    /// The process has answered one row, and charges for it. An error says why the answer is unusable, and is final.
+    /// The process has answered one row, and charges for it. An error says why the answer is
+    /// unusable, and is final.
     Metered { result: Result<ArrayRef>, tokens: u64 },
     /// The process will never accept these arguments, or else the options are wrong.
     Rejected(Error),
@@ -20,7 +21,8 @@ pub enum CallOutcome {
     RetryAfter(Duration, Error),
 }
 
-/// Limits on the [`CallOutcome::Metered`] requests of each period. Periods are counted from the Unix epoch.
+/// Limits on the [`CallOutcome::Metered`] requests of each period. Periods are counted from the
+/// Unix epoch.
 #[derive(Clone, Copy, Debug)]
 pub struct CallBudget {
     pub requests: Option<u64>,
@@ -54,7 +56,8 @@ impl CallBudget {
 
 /// # Contract
 ///
-/// A request may be repeated, and its rows may be sent again in other groups. No message contains a secret.
+/// A request may be repeated, and its rows may be sent again in other groups. No message contains a
+/// secret.
 #[async_trait]
 pub trait ExternalFunction: Send + Sync {
     /// Rows per request.
@@ -76,6 +79,7 @@ pub trait ExternalFunction: Send + Sync {
     /// One row of arguments that a working process accepts. It tells a bad row from an outage.
     fn probe(&self) -> Vec<ArrayRef>;
 
-    /// Sends one request, with a column for each argument. `Err` is a failure that has nothing to do with them.
+    /// Sends one request, with a column for each argument. `Err` is a failure that has nothing to
+    /// do with them.
     async fn call(&self, arguments: &[ArrayRef]) -> Result<CallOutcome>;
 }

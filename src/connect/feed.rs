@@ -1,6 +1,8 @@
-//! The reader of a broker whose client is a task: the task fetches messages and reconnects, and the reader decodes them.
+//! The reader of a broker whose client is a task: the task fetches messages and reconnects, and the
+//! reader decodes them.
 //!
-//! The first shard reads the whole source, because these brokers order messages across what would be its splits.
+//! The first shard reads the whole source, because these brokers order messages across what would
+//! be its splits.
 
 use crate::in_flight::InFlightRequest;
 use crate::message_rows::{
@@ -90,7 +92,8 @@ pub(crate) struct FeedBatch {
     pub after: Offsets,
     pub ends: Offsets,
     pub errors: Vec<ErrorRecord>,
-    /// The splits of the source that have more messages, with the time of the oldest in Unix milliseconds.
+    /// The splits of the source that have more messages, with the time of the oldest in Unix
+    /// milliseconds.
     pub backlog: BTreeMap<String, u64>,
     /// Splits that have no more messages. Their successors must be in the backlog.
     pub ended: Vec<String>,
@@ -163,8 +166,8 @@ pub(crate) async fn send(out: &FeedSender, batch: FeedBatch) -> Result<()> {
 /// A broker's client.
 ///
 /// # Contract
-/// `run` connects, and sends a batch about every second, also an empty one. After an error it is called again, and continues after
-/// the last batch that it has sent.
+/// `run` connects, and sends a batch about every second, also an empty one. After an error it is
+/// called again, and continues after the last batch that it has sent.
 #[async_trait]
 pub(crate) trait MessageFeed: Send + 'static {
     async fn run(&mut self, out: &FeedSender) -> Result<Infallible>;
@@ -353,7 +356,8 @@ pub(crate) fn stored_number(offsets: &Offsets, name: &str) -> Result<Option<u64>
         .transpose()
 }
 
-/// The note that counts the batches with messages to acknowledge. Unlike an offset, it never goes back.
+/// The note that counts the batches with messages to acknowledge. Unlike an offset, it never goes
+/// back.
 const BATCH_NOTE: &str = "-batches";
 
 /// Holds acknowledgements back until their messages are durable.
@@ -405,7 +409,8 @@ impl PendingAcks {
     }
 }
 
-/// A broker stops at a limit of unacknowledged messages, so the next regular checkpoint would be too late.
+/// A broker stops at a limit of unacknowledged messages, so the next regular checkpoint would be
+/// too late.
 async fn follow_checkpoints(
     checkpoints: Arc<dyn SourceCheckpoints>,
     mut wanted: watch::Receiver<u64>,

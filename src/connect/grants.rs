@@ -1,6 +1,7 @@
 //! Privilege checks for the secrets and connections that a connector uses.
 //!
-//! USAGE on a connection grants its credentials and files, but only for the connection's own address.
+//! USAGE on a connection grants its credentials and files, but only for the connection's own
+//! address.
 
 use crate::access::permission_denied;
 use eddyline_protocol::catalog::{ConnectionDef, secret_name};
@@ -28,8 +29,8 @@ fn routing(name: &str) -> CredentialRouting {
     options::find(name).map_or(CredentialRouting::None, |option| option.routing)
 }
 
-/// An option with which `new` would send credentials to another address than `old`, or less securely.
-/// Options without an address match any address.
+/// An option with which `new` would send credentials to another address than `old`, or less
+/// securely. Options without an address match any address.
 fn rerouted<'a>(old: &'a OptionValues, new: &'a OptionValues) -> Option<&'a str> {
     let has_address = old.keys().any(|name| routing(name) == CredentialRouting::Address);
     let changed = old.keys().chain(new.keys()).filter(|name| old.get(*name) != new.get(*name));
@@ -44,9 +45,12 @@ fn rerouted<'a>(old: &'a OptionValues, new: &'a OptionValues) -> Option<&'a str>
 
 fn credential_rerouted_error(credential: &str, connection: &str, option: &str) -> Error {
     permission_denied(&format!(
-        "permission denied to set \"{option}\": option \"{credential}\" of connection {connection} stays with its address"
+        "permission denied to set \"{option}\": option \"{credential}\" of connection \
+         {connection} stays with its address"
     ))
-    .with_hint(format!("Leave \"{option}\" as the connection has it, or give \"{credential}\" too."))
+    .with_hint(format!(
+        "Leave \"{option}\" as the connection has it, or give \"{credential}\" too."
+    ))
 }
 
 impl<'a> ConnectorOwner<'a> {
@@ -122,8 +126,9 @@ impl<'a> ConnectorOwner<'a> {
         Ok(())
     }
 
-    /// The connection that a definition names needs USAGE, and its inline credentials stay with its address. `own`: the options that the
-    /// definition gives itself. `before`: the options before an ALTER.
+    /// The connection that a definition names needs USAGE, and its inline credentials stay with its
+    /// address. `own`: the options that the definition gives itself. `before`: the options before
+    /// an ALTER.
     pub fn check_connection(
         &self,
         spec: &ConnectorSpec,

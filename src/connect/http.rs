@@ -1,6 +1,7 @@
 //! The HTTP sink: sends changes as signed POST requests, at least once, with IDs for deduplication.
 //!
-//! Follows Standard Webhooks: `webhook-id`, `webhook-timestamp`, and `webhook-signature`, an HMAC-SHA256 of ID, timestamp and body.
+//! Follows Standard Webhooks: `webhook-id`, `webhook-timestamp`, and `webhook-signature`, an
+//! HMAC-SHA256 of ID, timestamp and body.
 
 use crate::options::{OptionReader, invalid};
 use crate::sink::{
@@ -51,7 +52,8 @@ impl HttpSinkSpec {
         if format == ChangeFormat::Upsert {
             return Err(Error::user(
                 SqlState::INVALID_PARAMETER_VALUE,
-                "connector \"http\" cannot write FORMAT UPSERT: a request without a body says nothing",
+                "connector \"http\" cannot write FORMAT UPSERT: a request without a body says \
+                 nothing",
             )
             .with_hint("Use FORMAT PLAIN for new rows, or DEBEZIUM for changes."));
         }
@@ -218,7 +220,8 @@ impl SinkWriter for HttpWriter {
             bodies.extend(message.value.map(<[u8]>::to_vec));
             Ok(())
         })?;
-        // A single change always has the same ID. A batch may be regrouped after a restart, and then gets a new ID.
+        // A single change always has the same ID. A batch may be regrouped after a restart, and
+        // then gets a new ID.
         let body = match bodies.as_slice() {
             [] => return Ok(SinkWriteOutcome::All),
             [one] if self.spec.batch_size == 1 => one.clone(),

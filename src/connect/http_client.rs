@@ -1,4 +1,5 @@
-//! An HTTP client for services that get credentials. It follows no redirect, and bounds the time and size of a response.
+//! An HTTP client for services that get credentials. It follows no redirect, and bounds the time
+//! and size of a response.
 
 use crate::tls::{TlsCertificates, TlsMode};
 use eddyline_types::{Error, ErrorKind, Result, SqlState};

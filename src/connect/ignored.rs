@@ -1,4 +1,5 @@
-//! Options that are accepted for backward compatibility but have no effect in their context. Each raises a warning.
+//! Options that are accepted for backward compatibility but have no effect in their context. Each
+//! raises a warning.
 
 use crate::encodings::json_options;
 use crate::options::OptionReader;
@@ -24,7 +25,8 @@ impl<'a> IgnoredOptions<'a> {
         eddyline_types::value_parse::parse_bool(self.get(name)?).ok()
     }
 
-    /// If the condition holds, records those of `names` that are set. A name with a trailing dot is a prefix.
+    /// If the condition holds, records those of `names` that are set. A name with a trailing dot is
+    /// a prefix.
     fn when(&mut self, condition: bool, names: &[&str], reason: &'static str) {
         let is_named = |given: &&str| {
             names.iter().any(|name| given == name || name.ends_with('.') && given.starts_with(name))

@@ -1,4 +1,5 @@
-//! Cancel-safe requests. Each runs as a task on the shared runtime, so dropping a reader's `next` loses neither request nor result.
+//! Cancel-safe requests. Each runs as a task on the shared runtime, so dropping a reader's `next`
+//! loses neither request nor result.
 
 use eddyline_env::spawn;
 use eddyline_types::{Error, Result};

@@ -1,13 +1,15 @@
 //! Connectors: sources and sinks.
 //!
-//! [`open`] starts a source at the offsets of the last committed epoch. Each batch carries the offsets after its rows. Committing both
-//! in one epoch gives exactly-once ingestion.
+//! [`open`] starts a source at the offsets of the last committed epoch. Each batch carries the
+//! offsets after its rows. Committing both in one epoch gives exactly-once ingestion.
 //!
-//! Reading order: this file (the source contract), `sink` (the sink contract), `connectors` and `encodings` (the registries), `options`
-//! (`WITH` parsing), [`access`] (file access), `grants` (privileges on secrets and connections), then any connector: [`datagen`],
-//! [`nexmark`], [`preload`], `file`, [`kafka`], `http`, `webhook`, `database`, `redis`, `iceberg`, `search_engine`, `clickhouse`, and
-//! `nats`, `mqtt` and `kinesis`, whose readers are a `feed`. `tls`, `http_client` and `aws` reach servers. `external` is the contract of a function
-//! in another process, and `models` has the clients of embedding and chat models.
+//! Reading order: this file (the source contract), `sink` (the sink contract), `connectors` and
+//! `encodings` (the registries), `options` (`WITH` parsing), [`access`] (file access), `grants`
+//! (privileges on secrets and connections), then any connector: [`datagen`], [`nexmark`],
+//! [`preload`], `file`, [`kafka`], `http`, `webhook`, `database`, `redis`, `iceberg`,
+//! `search_engine`, `clickhouse`, and `nats`, `mqtt` and `kinesis`, whose readers are a `feed`.
+//! `tls`, `http_client` and `aws` reach servers. `external` is the contract of a function in
+//! another process, and `models` has the clients of embedding and chat models.
 
 pub mod access;
 mod aws;
@@ -179,15 +181,18 @@ pub struct SourceBatch {
     pub ends: Offsets,
     /// Why the reader is stalled. A batch is emitted whenever this changes.
     pub outage: Option<String>,
-    /// When the oldest data that is still unread arrived, in Unix milliseconds. A batch is emitted when none is left.
+    /// When the oldest data that is still unread arrived, in Unix milliseconds. A batch is emitted
+    /// when none is left.
     pub unread_since_ms: Option<u64>,
     /// Per-split progress, for a source with a watermark.
     pub progress: ReadProgress,
-    /// The next batch belongs to the same epoch, and is available without waiting for an external system.
+    /// The next batch belongs to the same epoch, and is available without waiting for an external
+    /// system.
     pub is_open: bool,
     /// The next rows are in no order with these, so the watermark waits.
     pub holds_watermark: bool,
-    /// All that existed when the reader started has been read. Kafka and file readers emit a batch when this becomes true.
+    /// All that existed when the reader started has been read. Kafka and file readers emit a batch
+    /// when this becomes true.
     pub is_caught_up: bool,
     /// The fraction of the source's splits that this reader has, if it knows.
     pub share: Option<f64>,
@@ -218,7 +223,8 @@ impl SourceBatch {
         self
     }
 
-    /// The progress, with a run for every split whose offset changed. If the reader reported no runs, all rows belong to the first split.
+    /// The progress, with a run for every split whose offset changed. If the reader reported no
+    /// runs, all rows belong to the first split.
     pub fn complete_progress(&mut self) -> &ReadProgress {
         let mut rows = if self.progress.runs.is_empty() { self.rows.num_rows() } else { 0 };
         let splits = self.offsets.keys().filter(|split| !is_note(split));
@@ -230,13 +236,15 @@ impl SourceBatch {
 /// One shard's reader of a source.
 ///
 /// # Contract
-/// `next` waits for data, honouring rate limits and polling for new files. It is cancel-safe: a dropped call loses no row.
-/// Transient failures are retried internally with backoff; an error ends the reader and fails the job's domain.
-/// A batch holds the rows between the previous and the new offsets, deterministically.
-/// If the source has a watermark, a caught-up reader periodically emits an empty batch: only that lets its splits become idle.
+/// `next` waits for data, honouring rate limits and polling for new files. It is cancel-safe: a
+/// dropped call loses no row. Transient failures are retried internally with backoff; an error ends
+/// the reader and fails the job's domain. A batch holds the rows between the previous and the new
+/// offsets, deterministically. If the source has a watermark, a caught-up reader periodically emits
+/// an empty batch: only that lets its splits become idle.
 #[async_trait]
 pub trait SourceReader: Send {
-    /// The next batch of at most about `max_rows` rows; `Ok(None)`: the source is bounded and finished.
+    /// The next batch of at most about `max_rows` rows; `Ok(None)`: the source is bounded and
+    /// finished.
     async fn next(&mut self, max_rows: usize) -> Result<Option<SourceBatch>>;
 }
 
@@ -245,7 +253,8 @@ pub fn with_hint(error: &Error) -> String {
     error.hint().map_or_else(|| error.to_string(), |hint| format!("{error}. {hint}"))
 }
 
-/// Whether a split belongs to shard `index` of `count`. Generators number their splits, which spreads them evenly.
+/// Whether a split belongs to shard `index` of `count`. Generators number their splits, which
+/// spreads them evenly.
 fn is_split_of(split: &str, index: u32, count: u32) -> bool {
     let number = split.parse::<u64>().unwrap_or_else(|_| xxh3_64(split.as_bytes()));
     number % u64::from(count.max(1)) == u64::from(index)

@@ -12,7 +12,8 @@ use eddyline_protocol::{ConnectorSpec, ErrorRecord};
 use eddyline_types::{Error, Result};
 use std::time::Duration;
 
-/// How long to wait for an unknown schema before rejecting its messages: a new one takes time to reach all registry replicas.
+/// How long to wait for an unknown schema before rejecting its messages: a new one takes time to
+/// reach all registry replicas.
 const SCHEMA_WAIT: Duration = Duration::from_secs(10);
 /// The minimum time between such waits, so that messages with random IDs cannot stall the source.
 const SCHEMA_WAIT_COOLDOWN: Duration = Duration::from_secs(60);
@@ -225,7 +226,8 @@ impl MessageRows {
         }
     }
 
-    /// Makes one attempt to fetch a schema. The error says why the message must keep waiting. Cancel-safe.
+    /// Makes one attempt to fetch a schema. The error says why the message must keep waiting.
+    /// Cancel-safe.
     pub(crate) async fn load_schema(&mut self, id: u32, is_repeated: bool) -> Result<()> {
         let request = self.decoder.request_schema(id);
         self.schema_request.start("ask for a schema", || async move {

@@ -198,8 +198,14 @@ pub(crate) fn read_schema(
     let is_descriptor =
         kind == "PROTOBUF" && eddyline_formats::protobuf::is_descriptor(&source.bytes);
     if !is_descriptor && !is_named(path, if kind == "AVRO" { "avsc" } else { "proto" }) {
-        return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("{location} is not a schema file"))
-            .with_hint("Name an .avsc file, a .proto file, or a descriptor from protoc --include_imports --descriptor_set_out."));
+        return Err(Error::user(
+            SqlState::INVALID_PARAMETER_VALUE,
+            format!("{location} is not a schema file"),
+        )
+        .with_hint(
+            "Name an .avsc file, a .proto file, or a descriptor from protoc --include_imports \
+             --descriptor_set_out.",
+        ));
     }
     let mut wanted = if kind == "PROTOBUF" && !is_descriptor {
         eddyline_formats::protobuf::imports(&source.bytes)?
@@ -211,7 +217,8 @@ pub(crate) fn read_schema(
             && is_named(Path::new(&name), "proto")
             && source.references.iter().all(|(n, _)| *n != name)
         {
-            // An import is relative to the root of the schemas, which is this file's folder or one above it.
+            // An import is relative to the root of the schemas, which is this file's folder or one
+            // above it.
             let found = path
                 .ancestors()
                 .skip(1)
@@ -246,7 +253,8 @@ impl UndecodedRecord {
     }
 }
 
-/// Decodes error records with the current columns. Returns the decoded rows and the remaining errors.
+/// Decodes error records with the current columns. Returns the decoded rows and the remaining
+/// errors.
 pub(crate) async fn replay(
     spec: &ConnectorSpec,
     defaults: &ColumnDefaults,

@@ -1,4 +1,5 @@
-//! Parses the options of `WITH (...)` and `ENCODE x (...)`. An option that is never read is rejected as unknown.
+//! Parses the options of `WITH (...)` and `ENCODE x (...)`. An option that is never read is
+//! rejected as unknown.
 
 use eddyline_protocol::connector::options::{find, redacted};
 use eddyline_types::{Error, Result, SqlState};

@@ -1,6 +1,8 @@
-//! The `preload` connector: serves in-memory chunks, for benchmarks that exclude the cost of the source.
+//! The `preload` connector: serves in-memory chunks, for benchmarks that exclude the cost of the
+//! source.
 //!
-//! It is not meant for SQL users: nothing survives the process. Offsets are the number of chunks given.
+//! It is not meant for SQL users: nothing survives the process. Offsets are the number of chunks
+//! given.
 
 use crate::options::OptionReader;
 use crate::{Offsets, SourceBatch, SourceReader, is_split_of};
@@ -20,7 +22,8 @@ fn registry() -> &'static PreloadRegistry {
     CHUNKS.get_or_init(Mutex::default)
 }
 
-/// Keeps chunks under a name, for sources `WITH (connector = 'preload', preload.name = '<name>')`. Replaces earlier ones.
+/// Keeps chunks under a name, for sources `WITH (connector = 'preload', preload.name = '<name>')`.
+/// Replaces earlier ones.
 pub fn put(name: &str, chunks: Vec<RecordBatch>) {
     registry().lock().insert(name.to_owned(), Arc::new(chunks));
 }

@@ -30,7 +30,8 @@ impl RowRateLimiter {
         RowRateLimiter { start: clock::now(), meter: RateMeter { per_second, given: 0 } }
     }
 
-    /// Waits until rows are allowed and returns how many, at most `max_rows`. Only [`RowRateLimiter::give`] consumes the budget.
+    /// Waits until rows are allowed and returns how many, at most `max_rows`. Only
+    /// [`RowRateLimiter::give`] consumes the budget.
     pub(crate) async fn due(&mut self, max_rows: usize) -> usize {
         loop {
             match self.meter.due(self.start.elapsed(), max_rows) {

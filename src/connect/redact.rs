@@ -1,4 +1,5 @@
-//! Keeps secrets and other credentials out of a connector's errors, which reach clients, the catalog and the log.
+//! Keeps secrets and other credentials out of a connector's errors, which reach clients, the
+//! catalog and the log.
 
 use crate::{SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SourceBatch, SourceReader};
 use async_trait::async_trait;
@@ -14,10 +15,12 @@ use std::sync::{Mutex, PoisonError};
 /// The secrets of all connectors of this process, for log lines from client libraries.
 static IN_USE: Mutex<Redactor> = Mutex::new(Redactor { values: BTreeSet::new() });
 
-/// Shorter inline credentials are not redacted from external messages: they would match ordinary words. Our own messages omit them.
+/// Shorter inline credentials are not redacted from external messages: they would match ordinary
+/// words. Our own messages omit them.
 const MIN_REDACTED_BYTES: usize = 6;
 
-/// The forms in which another system may repeat a credential: as given, percent-decoded, or without a scheme such as `Bearer`.
+/// The forms in which another system may repeat a credential: as given, percent-decoded, or without
+/// a scheme such as `Bearer`.
 fn credential_forms(credential: &str) -> Vec<String> {
     let decoded = crate::options::percent_decoded(credential);
     let mut forms = vec![
@@ -38,7 +41,8 @@ pub struct Redactor {
 }
 
 impl Redactor {
-    /// For the secrets that `declared` names, whose values are in `revealed`, and for the credentials in all options.
+    /// For the secrets that `declared` names, whose values are in `revealed`, and for the
+    /// credentials in all options.
     pub fn new(declared: &ConnectorSpec, revealed: &ConnectorSpec) -> Self {
         let given = declared.options.values().zip(&revealed.options);
         let mut secrets = Vec::new();
@@ -61,7 +65,8 @@ impl Redactor {
         let mut redactor = Redactor {
             values: secrets.into_iter().map(|value| (Reverse(value.len()), value)).collect(),
         };
-        // Inline values are registered only when a connector opens; those of rejected statements would grow without bound.
+        // Inline values are registered only when a connector opens; those of rejected statements
+        // would grow without bound.
         redactor.keep_out_of_logs();
         redactor.values.extend(inline.into_iter().map(|value| (Reverse(value.len()), value)));
         redactor

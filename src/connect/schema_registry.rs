@@ -72,7 +72,8 @@ impl SchemaRegistry {
         )
     }
 
-    /// A GET, or with a body a POST. `None`: the registry does not have it. One replica may lag, so the others are asked too.
+    /// A GET, or with a body a POST. `None`: the registry does not have it. One replica may lag, so
+    /// the others are asked too.
     async fn request(&self, path: &[&str], body: Option<Value>) -> Result<Option<Value>> {
         let mut failures = Vec::new();
         let mut urls = self.urls.iter();
@@ -169,7 +170,8 @@ impl SchemaRegistry {
         }
     }
 
-    /// Fetches a schema by ID; the inner error means that it does not exist. `kind` is the default schema type.
+    /// Fetches a schema by ID; the inner error means that it does not exist. `kind` is the default
+    /// schema type.
     pub(crate) async fn schema(&self, id: u32, kind: Option<&str>) -> Result<Result<SchemaSource>> {
         match self.request(&["schemas", "ids", &id.to_string()], None).await? {
             Some(found) => self.resolve(&found, kind).await,
@@ -267,7 +269,8 @@ impl SchemaRegistry {
     }
 }
 
-/// Names and SQL types of the columns that hold the messages of a topic, by the newest schema of its subject.
+/// Names and SQL types of the columns that hold the messages of a topic, by the newest schema of
+/// its subject.
 pub async fn registered_columns(spec: &ConnectorSpec) -> Result<Vec<(String, String)>> {
     let schemas = crate::messages::MessageFormat::parse(spec, 1)?.schemas;
     let named = if let Some(glue) = &schemas.glue {

@@ -1,6 +1,7 @@
 //! Secrets are encrypted at rest and decrypted only to connect.
 //!
-//! AES-256-GCM, with the key in an owner-readable file in the data directory. The stored form is a random nonce and the ciphertext.
+//! AES-256-GCM, with the key in an owner-readable file in the data directory. The stored form is a
+//! random nonce and the ciphertext.
 
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::catalog::{SecretDef, secret_name};

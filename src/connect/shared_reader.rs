@@ -1,8 +1,10 @@
-//! Shared source readers: each message is fetched and decoded once, however many views read the source.
+//! Shared source readers: each message is fetched and decoded once, however many views read the
+//! source.
 //!
-//! A reader's output depends only on its offsets, so members at the same offsets can share batches. The batches form a linked list, the
-//! chain, that starts at the slowest member. The member at the tail reads and appends the next batch. A member at other offsets, such as
-//! a new or lagging view, uses a private reader until it reaches a link of the chain, and joins there.
+//! A reader's output depends only on its offsets, so members at the same offsets can share batches.
+//! The batches form a linked list, the chain, that starts at the slowest member. The member at the
+//! tail reads and appends the next batch. A member at other offsets, such as a new or lagging view,
+//! uses a private reader until it reaches a link of the chain, and joins there.
 
 use crate::common::PausedReader;
 use crate::{Offsets, SourceBatch, SourceReader};
@@ -376,7 +378,8 @@ mod tests {
         let mut members: Vec<(SharedReader, Vec<i64>, [u64; 2])> = Vec::new();
         for _ in 0..40_000 {
             if members.len() < 6 && random.random_bool(0.01) {
-                // New members start at random offsets, as after a restart; some are dropped and reopened.
+                // New members start at random offsets, as after a restart; some are dropped and
+                // reopened.
                 let at = [random.random_range(0..ALL / 4), random.random_range(0..ALL / 4)];
                 let member =
                     SharedReader::new(&ConnectorSpec::default(), 0, 1, offsets(at), open.clone())

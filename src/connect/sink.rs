@@ -1,7 +1,8 @@
 //! The contract of sink writers.
 //!
-//! The engine logs changes and passes them to a [`SinkWriter`] after they commit, in order, and again after any failure. A writer only
-//! has to deliver them durably and report the position that it has reached.
+//! The engine logs changes and passes them to a [`SinkWriter`] after they commit, in order, and
+//! again after any failure. A writer only has to deliver them durably and report the position that
+//! it has reached.
 
 use arrow::array::{Int16Array, RecordBatch};
 use async_trait::async_trait;
@@ -40,13 +41,15 @@ impl SinkWriterParams {
         self.timelines.iter().rfind(|(start, _)| *start <= position).map(|(_, epoch)| *epoch)
     }
 
-    /// The name that makes a position an ID for deduplication. A restore reuses positions for other changes.
+    /// The name that makes a position an ID for deduplication. A restore reuses positions for other
+    /// changes.
     pub(crate) fn name_at(&self, position: i64) -> String {
         self.timeline(position)
             .map_or_else(|| self.name.clone(), |epoch| format!("{}.{:x}", self.name, epoch.0))
     }
 
-    /// A version that rises with the position, after a restore, and from a sink to its successor: Unix nanoseconds, plus `step` for each change.
+    /// A version that rises with the position, after a restore, and from a sink to its successor:
+    /// Unix nanoseconds, plus `step` for each change.
     pub(crate) fn version_at(&self, position: i64, step: u64) -> u64 {
         self.timeline(position).unwrap_or(self.created).millis() * 1_000_000
             + position as u64 * step
@@ -56,7 +59,8 @@ impl SinkWriterParams {
 /// Changes in the order of the log.
 #[derive(Clone, Debug)]
 pub struct SinkChanges {
-    /// What happened to each row, one of [`eddyline_protocol::plan::change`]. A new version follows its old one.
+    /// What happened to each row, one of [`eddyline_protocol::plan::change`]. A new version follows
+    /// its old one.
     pub kinds: Int16Array,
     /// The rows.
     pub rows: RecordBatch,
@@ -111,15 +115,18 @@ pub struct SinkBatching {
     pub rows: usize,
     /// How long a partial batch waits for more changes.
     pub linger: Duration,
-    /// The next batch must end exactly here, whatever its size: it repeats a batch that may be partly written.
+    /// The next batch must end exactly here, whatever its size: it repeats a batch that may be
+    /// partly written.
     pub exact_end: Option<i64>,
     /// Writes take effect only at [`SinkWriter::commit`], which is called at checkpoint boundaries.
     pub is_transactional: bool,
     /// A transaction is one batch, because the writer reorders its changes.
     pub is_whole: bool,
-    /// Each commit is a snapshot of the query: none comes before the backfill ends, or sooner than `linger` after the last one.
+    /// Each commit is a snapshot of the query: none comes before the backfill ends, or sooner than
+    /// `linger` after the last one.
     pub commits_snapshots: bool,
-    /// A transaction gains nothing from large batches, and has no pairs of versions. It takes the log as it is scanned, which saves a copy.
+    /// A transaction gains nothing from large batches, and has no pairs of versions. It takes the
+    /// log as it is scanned, which saves a copy.
     pub takes_small_batches: bool,
 }
 
@@ -137,7 +144,8 @@ impl Default for SinkBatching {
     }
 }
 
-/// The result of a write. Unless it is `All` or `Prefix`, the target has applied no change or tolerates duplicates.
+/// The result of a write. Unless it is `All` or `Prefix`, the target has applied no change or
+/// tolerates duplicates.
 #[derive(Debug)]
 pub enum SinkWriteOutcome {
     /// All changes were accepted, with their end position if the target stores one.
@@ -185,8 +193,9 @@ pub(crate) fn is_upsert(spec: &ConnectorSpec) -> Result<bool> {
 /// Delivers one sink's changes to its target.
 #[async_trait]
 pub trait SinkWriter: Send {
-    /// The position after the last durably delivered change; `None` if the target stores none and may receive duplicates.
-    /// Changes before `first` are known to be delivered and cannot be resent.
+    /// The position after the last durably delivered change; `None` if the target stores none and
+    /// may receive duplicates. Changes before `first` are known to be delivered and cannot be
+    /// resent.
     async fn position(&mut self, first: i64) -> Result<Option<i64>>;
 
     /// The requirements for the next batch.
@@ -194,19 +203,22 @@ pub trait SinkWriter: Send {
         SinkBatching::default()
     }
 
-    /// Writes all changes but those that are [`change::SKIPPED`]. After an error the outcome is unknown: the writer is dropped, and another
-    /// one is asked for its position.
+    /// Writes all changes but those that are [`change::SKIPPED`]. After an error the outcome is
+    /// unknown: the writer is dropped, and another one is asked for its position.
     async fn write(&mut self, changes: SinkChanges) -> Result<SinkWriteOutcome>;
 
-    /// For a sink into a table: the watermarks of some columns as of the next commit, which may have no changes.
+    /// For a sink into a table: the watermarks of some columns as of the next commit, which may
+    /// have no changes.
     fn set_event_times(&mut self, _times: &[(usize, i64)]) {}
 
-    /// For a transactional writer: commits all that was written, which ends at this position and epoch. After an error the outcome is unknown.
+    /// For a transactional writer: commits all that was written, which ends at this position and
+    /// epoch. After an error the outcome is unknown.
     async fn commit(&mut self, _end: i64, _epoch: eddyline_types::Epoch) -> Result<()> {
         Ok(())
     }
 
-    /// For a writer that commits snapshots: called after each commit, and about once a second between commits.
+    /// For a writer that commits snapshots: called after each commit, and about once a second
+    /// between commits.
     async fn maintain(&mut self) -> Result<()> {
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! FORMAT and ENCODE of sinks that write messages.
 //!
-//! A subject's newest schema is used if it can hold the sink's columns. Otherwise one is derived from them and registered.
+//! A subject's newest schema is used if it can hold the sink's columns. Otherwise one is derived
+//! from them and registered.
 
 use crate::encodings::{self, SchemaOrigin};
 use crate::options::OptionReader;
@@ -189,8 +190,8 @@ impl MessagePart<'_> {
     }
 }
 
-/// Calls `add` with the row and the value of each change's message, and returns the rows that it or the encoder rejects.
-/// The value of a tombstone is empty. A change event needs none.
+/// Calls `add` with the row and the value of each change's message, and returns the rows that it or
+/// the encoder rejects. The value of a tombstone is empty. A change event needs none.
 pub(crate) fn encode_values(
     encoder: &MessageEncoder,
     changes: &crate::SinkChanges,

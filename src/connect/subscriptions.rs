@@ -1,4 +1,5 @@
-//! What a broker keeps for a table that acknowledges messages: a durable consumer of NATS, or a session of MQTT.
+//! What a broker keeps for a table that acknowledges messages: a durable consumer of NATS, or a
+//! session of MQTT.
 
 use crate::{common, mqtt, nats};
 use eddyline_protocol::{ConnectorSpec, Relation};
@@ -26,7 +27,8 @@ pub fn shared_subscription(one: &ConnectorSpec, other: &ConnectorSpec) -> Option
         .then_some(names[0])
 }
 
-/// Ends the subscription of a dropped table. `revealed` is its connector with the values of secrets.
+/// Ends the subscription of a dropped table. `revealed` is its connector with the values of
+/// secrets.
 pub async fn unsubscribe(table: &Relation, revealed: &ConnectorSpec) -> Result<()> {
     let spec = common::of_source(revealed)?.own;
     if spec.connector == "mqtt" {

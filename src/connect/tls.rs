@@ -93,7 +93,8 @@ impl ServerCertVerifier for SslModeVerifier {
 }
 
 impl SslModeVerifier {
-    /// A signature from an unverified certificate proves nothing, and such certificates often have a version that rustls cannot parse.
+    /// A signature from an unverified certificate proves nothing, and such certificates often have
+    /// a version that rustls cannot parse.
     fn signed(
         &self,
         check: impl FnOnce() -> Result<HandshakeSignatureValid, rustls::Error>,

@@ -77,7 +77,8 @@ impl WebhookSpec {
                 return Err(invalid(
                     "signature.algorithm",
                     other,
-                    "'hmac-sha256', 'hmac-sha1', 'standard-webhooks', or 'none' if the header holds the secret itself",
+                    "'hmac-sha256', 'hmac-sha1', 'standard-webhooks', or 'none' if the header \
+                     holds the secret itself",
                 ));
             }
         };
@@ -156,8 +157,8 @@ impl WebhookSpec {
     }
 }
 
-/// The candidate keys of a secret: the Base64 after `whsec_`. Without that prefix, both the raw text and its Base64 decoding, which
-/// the Standard Webhooks libraries use.
+/// The candidate keys of a secret: the Base64 after `whsec_`. Without that prefix, both the raw
+/// text and its Base64 decoding, which the Standard Webhooks libraries use.
 pub(crate) fn standard_keys(secret: &str) -> Vec<Vec<u8>> {
     match secret.strip_prefix("whsec_").and_then(base64) {
         Some(key) => vec![key],
@@ -173,8 +174,8 @@ pub fn is_signed_webhook(spec: &ConnectorSpec) -> bool {
     spec.is_pushed() && spec.options.contains_key("signature.secret")
 }
 
-/// Decodes a request body: a JSON object, an array of objects, a form, or raw bytes. Columns that have a default and appear in no
-/// object are omitted. An error rejects the whole request.
+/// Decodes a request body: a JSON object, an array of objects, a form, or raw bytes. Columns that
+/// have a default and appear in no object are omitted. An error rejects the whole request.
 pub fn webhook_rows<'h>(
     spec: &ConnectorSpec,
     defaults: &ColumnDefaults,
@@ -245,7 +246,8 @@ pub fn webhook_rows<'h>(
     columns.finish()
 }
 
-/// The column that takes a body without a field of its name, as in RisingWave's `(data JSONB)`: the only one without a default, if it is JSONB.
+/// The column that takes a body without a field of its name, as in RisingWave's `(data JSONB)`: the
+/// only one without a default, if it is JSONB.
 fn body_column(spec: &ConnectorSpec) -> Option<usize> {
     let mut without_default =
         spec.columns.iter().enumerate().filter(|(_, column)| column.effective_default().is_none());
@@ -253,7 +255,8 @@ fn body_column(spec: &ConnectorSpec) -> Option<usize> {
     (is_json(&column.data_type) && without_default.next().is_none()).then_some(at)
 }
 
-/// GitHub and Slack put their JSON into the field `payload`. Any other form is an object of its fields.
+/// GitHub and Slack put their JSON into the field `payload`. Any other form is an object of its
+/// fields.
 fn form_as_json(body: &[u8]) -> String {
     let fields: Vec<_> = form_urlencoded::parse(body).collect();
     match fields.as_slice() {

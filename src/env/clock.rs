@@ -1,4 +1,5 @@
-//! Wall clock, monotonic clock, waiting and deadlines. All waiting goes through tokio's timer, so paused time in tests works.
+//! Wall clock, monotonic clock, waiting and deadlines. All waiting goes through tokio's timer, so
+//! paused time in tests works.
 #![allow(clippy::disallowed_methods)]
 
 use crate::simulation;
@@ -13,7 +14,8 @@ pub fn now() -> Instant {
     Instant::now()
 }
 
-/// The monotonic clock for code outside any runtime (operators, arbiters): nanoseconds since an arbitrary start.
+/// The monotonic clock for code outside any runtime (operators, arbiters): nanoseconds since an
+/// arbitrary start.
 pub fn monotonic_nanos() -> u64 {
     use std::sync::OnceLock;
     if let Some(elapsed) = simulation::elapsed() {
@@ -63,7 +65,8 @@ pub async fn timeout<F: Future>(duration: Duration, future: F) -> Option<F::Outp
     tokio::time::timeout(duration, future).await.ok()
 }
 
-/// When a session's transaction and its current statement began, in microseconds since the Unix epoch.
+/// When a session's transaction and its current statement began, in microseconds since the Unix
+/// epoch.
 #[derive(Clone, Copy, Debug)]
 pub struct StatementTime {
     pub transaction: u64,

@@ -1,6 +1,7 @@
 //! Fail points: named places where a test makes something fail, wait, or end the process.
 //!
-//! Set by `EDDYLINE_FAILPOINTS=name=error;other=exit(3);third=sleep(50)` or by [`set`]. Without any set, a check is one atomic load.
+//! Set by `EDDYLINE_FAILPOINTS=name=error;other=exit(3);third=sleep(50)` or by [`set`]. Without any
+//! set, a check is one atomic load.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

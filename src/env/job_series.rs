@@ -1,4 +1,5 @@
-//! The metric series of jobs. They are kept apart, because the exporter cannot unregister those of a dropped job.
+//! The metric series of jobs. They are kept apart, because the exporter cannot unregister those of
+//! a dropped job.
 
 use metrics::{
     Counter, Gauge, Histogram, Key, KeyName, Level, Metadata, Recorder, SharedString, Unit,
@@ -49,7 +50,8 @@ impl JobRecorder {
         Some(all[known.unwrap_or(all.len() - 1)].value.clone())
     }
 
-    /// Removes the series of jobs that do not exist, once nobody has a handle: a shard may start before its node knows the job.
+    /// Removes the series of jobs that do not exist, once nobody has a handle: a shard may start
+    /// before its node knows the job.
     pub(crate) fn retain(&self, exists: impl Fn(u32) -> bool) {
         self.jobs.lock().retain(|job, all| {
             exists(*job) || all.iter().any(|series| Arc::strong_count(&series.value) > 1)

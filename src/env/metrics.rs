@@ -87,7 +87,8 @@ const HELP: &[(&str, &str)] = &[
     ),
     (
         "eddyline_freshness_seconds",
-        "Delay until a job's newest rows became readable, or the age of rows still pending, in seconds",
+        "Delay until a job's newest rows became readable, or the age of rows still pending, in \
+         seconds",
     ),
     (
         "eddyline_http_request_seconds",
@@ -165,7 +166,8 @@ const HELP: &[(&str, &str)] = &[
     ),
     (
         "eddyline_store_memtable_bytes",
-        "Size of the committed rows that are in the meta log and not yet in the object store, in bytes",
+        "Size of the committed rows that are in the meta log and not yet in the object store, in \
+         bytes",
     ),
     ("eddyline_store_bytes", "Size of the SST files in each level, in bytes"),
     (
@@ -255,7 +257,8 @@ pub fn render() -> String {
     [&recorder.exporter, &of_jobs].map(|exporter| as_counters(&exporter.handle().render())).concat()
 }
 
-/// Declares `_total` gauges as counters. The facade's counters are integers, so sums of seconds are recorded as gauges.
+/// Declares `_total` gauges as counters. The facade's counters are integers, so sums of seconds are
+/// recorded as gauges.
 fn as_counters(text: &str) -> String {
     let line = |line: &str| match line
         .strip_prefix("# TYPE ")

@@ -1,4 +1,5 @@
-//! Tells panics that damaged input causes in a library from those that are bugs. Only bugs are logged and counted.
+//! Tells panics that damaged input causes in a library from those that are bugs. Only bugs are
+//! logged and counted.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -21,7 +22,8 @@ pub(crate) fn install_hook() {
     }));
 }
 
-/// Runs a decoder that may panic on damaged input. `None` if it did; its state must not be used again.
+/// Runs a decoder that may panic on damaged input. `None` if it did; its state must not be used
+/// again.
 pub fn decode<T>(decoder: impl FnOnce() -> T) -> Option<T> {
     let outer = IS_EXPECTED.replace(true);
     let decoded = catch_unwind(AssertUnwindSafe(decoder));

@@ -3,7 +3,8 @@
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
-/// A generator with a fixed seed: the same seed gives the same numbers in this version of the program.
+/// A generator with a fixed seed: the same seed gives the same numbers in this version of the
+/// program.
 pub fn seeded(seed: u64) -> SmallRng {
     SmallRng::seed_from_u64(seed)
 }

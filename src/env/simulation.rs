@@ -1,4 +1,5 @@
-//! Deterministic simulation on one thread: a virtual clock, with all tasks on that thread's runtimes and tokio's time paused.
+//! Deterministic simulation on one thread: a virtual clock, with all tasks on that thread's
+//! runtimes and tokio's time paused.
 
 mod process;
 
@@ -16,7 +17,8 @@ thread_local! {
     static ELAPSED: Cell<Option<fn() -> Duration>> = const { Cell::new(None) };
 }
 
-/// Puts this thread into simulation until it ends. `elapsed` returns the simulated time since the start.
+/// Puts this thread into simulation until it ends. `elapsed` returns the simulated time since the
+/// start.
 pub fn enter(elapsed: fn() -> Duration) {
     ELAPSED.set(Some(elapsed));
     IS_USED.store(true, Ordering::Release);

@@ -1,5 +1,6 @@
-//! Tasks and threads. All I/O tasks, including those of arbiters, run on one shared multi-thread runtime. Queries and sources have
-//! dedicated runtimes, because they can compute without yielding and must not delay heartbeats. The [`watchdog`] covers what sessions compute inline.
+//! Tasks and threads. All I/O tasks, including those of arbiters, run on one shared multi-thread
+//! runtime. Queries and sources have dedicated runtimes, because they can compute without yielding
+//! and must not delay heartbeats. The [`watchdog`] covers what sessions compute inline.
 #![allow(clippy::disallowed_methods)]
 
 use crate::{clock, simulation, watchdog};
@@ -28,14 +29,17 @@ struct DedicatedRuntime {
     stack_bytes: usize,
 }
 
-/// Threads for queries: many more than cores, so that short queries find one free and the operating system shares the cores out.
+/// Threads for queries: many more than cores, so that short queries find one free and the operating
+/// system shares the cores out.
 const QUERY_THREADS: usize = 64;
 
-/// Unoptimised code has much larger frames, and must reach the same nesting limits. Every stack but the deep ones grows by this factor.
+/// Unoptimised code has much larger frames, and must reach the same nesting limits. Every stack but
+/// the deep ones grows by this factor.
 pub const STACK_FACTOR: usize = if cfg!(debug_assertions) { 8 } else { 1 };
 const STACK_BYTES: usize = (8 << 20) * STACK_FACTOR;
 
-/// The stack that the deepest statement needs. The kernel counts all of it as committed memory, so few threads have one.
+/// The stack that the deepest statement needs. The kernel counts all of it as committed memory, so
+/// few threads have one.
 pub const DEEP_STACK_BYTES: usize = 256 << 20;
 
 /// With a niceness of 10.
@@ -127,7 +131,8 @@ pub fn handle() -> Handle {
         return shared.clone();
     }
     match Handle::try_current() {
-        // Inside tests each test has a runtime of its own, which must be preferred to another test's.
+        // Inside tests each test has a runtime of its own, which must be preferred to another
+        // test's.
         Ok(current) if current.runtime_flavor() == RuntimeFlavor::MultiThread => current,
         current => RUNTIME
             .get()
@@ -137,7 +142,8 @@ pub fn handle() -> Handle {
     }
 }
 
-/// A runtime that has ended: it drops what a simulated node still wants to start while it is being killed.
+/// A runtime that has ended: it drops what a simulated node still wants to start while it is being
+/// killed.
 fn stopped_runtime() -> Handle {
     static NOWHERE: OnceLock<Handle> = OnceLock::new();
     let ended = || {
@@ -210,7 +216,8 @@ pub fn waiting<T>(work: impl FnOnce() -> T) -> T {
     }
 }
 
-/// Threads for work that a statement waits for. They start on demand and are reused, because mapping a deep stack stalls the other threads.
+/// Threads for work that a statement waits for. They start on demand and are reused, because
+/// mapping a deep stack stalls the other threads.
 struct ComputePool {
     threads: Mutex<ComputeThreads>,
     returned: Condvar,
@@ -220,7 +227,8 @@ struct ComputePool {
 }
 
 struct ComputeThreads {
-    /// Pools of one thread, which can run borrowed work, with the time of their last use; oldest first.
+    /// Pools of one thread, which can run borrowed work, with the time of their last use; oldest
+    /// first.
     idle: Vec<(ThreadPool, clock::Instant)>,
     started: usize,
 }
@@ -289,8 +297,8 @@ impl ComputePool {
     }
 }
 
-/// Runs CPU-bound work on a low-priority thread and blocks until it ends; the caller's other tasks move to another thread.
-/// At most one `large` job per core runs at a time.
+/// Runs CPU-bound work on a low-priority thread and blocks until it ends; the caller's other tasks
+/// move to another thread. At most one `large` job per core runs at a time.
 pub fn heavy<T: Send>(large: bool, work: impl FnOnce() -> T + Send) -> T {
     match Handle::try_current() {
         Ok(current)
@@ -306,7 +314,8 @@ pub fn heavy<T: Send>(large: bool, work: impl FnOnce() -> T + Send) -> T {
     }
 }
 
-/// One thread per core, with the priority of the shards that wait for them. `None` in a simulation and on a single core.
+/// One thread per core, with the priority of the shards that wait for them. `None` in a simulation
+/// and on a single core.
 fn parallel_pool() -> Option<&'static ThreadPool> {
     static POOL: OnceLock<Option<ThreadPool>> = OnceLock::new();
     let build = || {
@@ -328,7 +337,8 @@ pub fn parallelism() -> usize {
     parallel_pool().map_or(1, ThreadPool::current_num_threads)
 }
 
-/// Maps items on all cores, and blocks until all are done. `grain` items are worth handing to another thread.
+/// Maps items on all cores, and blocks until all are done. `grain` items are worth handing to
+/// another thread.
 pub fn parallel_map<T: Sync, R: Send>(
     items: &[T],
     grain: usize,
@@ -373,7 +383,8 @@ fn blocking_pool(pool: &OnceLock<Runtime>, shared: &Handle) -> Handle {
 
 /// Runs a CPU-bound future on a pool of its own, so that the shared runtime stays free for I/O.
 ///
-/// A pool uses its idle threads in turn. Among the many that a burst of reads starts, this work would fill the allocator's cache in each.
+/// A pool uses its idle threads in turn. Among the many that a burst of reads starts, this work
+/// would fill the allocator's cache in each.
 pub fn computing<F>(future: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
@@ -387,7 +398,8 @@ where
     blocking_pool(&POOL, &handle).spawn_blocking(move || handle.block_on(future))
 }
 
-/// Runs a future that may block on its own thread. There is no runtime, so it cannot use timers or sockets.
+/// Runs a future that may block on its own thread. There is no runtime, so it cannot use timers or
+/// sockets.
 pub fn dedicated(
     name: &'static str,
     future: impl Future<Output = ()> + Send + 'static,

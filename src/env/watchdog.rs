@@ -1,7 +1,8 @@
 //! Keeps the shared runtime responsive while one of its tasks computes without yielding.
 //!
-//! Sessions evaluate expressions inline, because most take less time than a thread switch. A slow one would hold up heartbeats and other
-//! sessions. A watchdog thread detects the stalled worker, whose task then hands it to another thread at its next [`safepoint`].
+//! Sessions evaluate expressions inline, because most take less time than a thread switch. A slow
+//! one would hold up heartbeats and other sessions. A watchdog thread detects the stalled worker,
+//! whose task then hands it to another thread at its next [`safepoint`].
 
 use crate::{clock, spawn};
 use futures::future::BoxFuture;
@@ -48,7 +49,8 @@ fn watch(runtime: &Handle) {
     loop {
         let mut is_stalled = false;
         for (worker, previous) in samples.iter_mut().enumerate() {
-            // The count is odd while the worker is parked. A saturated worker never parks, but adds to its busy time between tasks.
+            // The count is odd while the worker is parked. A saturated worker never parks, but adds
+            // to its busy time between tasks.
             let parks = metrics.worker_park_unpark_count(worker);
             let sample = parks
                 .is_multiple_of(2)
@@ -58,7 +60,8 @@ fn watch(runtime: &Handle) {
         }
         IS_STALLED.store(is_stalled, Ordering::Relaxed);
         if is_stalled {
-            // If the stalled worker was driving sockets and timers, a parked one takes over only when it is woken.
+            // If the stalled worker was driving sockets and timers, a parked one takes over only
+            // when it is woken.
             runtime.spawn(async {});
         }
         std::thread::sleep(if samples.iter().any(Option::is_some) {
@@ -80,7 +83,8 @@ pub(crate) fn watched<T>(mut task: BoxFuture<'static, T>) -> impl Future<Output 
     })
 }
 
-/// Call this in loops that may run long. It costs one load unless a worker is stalled. The caller stays on its thread.
+/// Call this in loops that may run long. It costs one load unless a worker is stalled. The caller
+/// stays on its thread.
 #[inline]
 pub fn safepoint() {
     if IS_STALLED.load(Ordering::Relaxed) {
@@ -101,13 +105,15 @@ fn hand_off_when_due() {
     }
 }
 
-/// Runs work that has no safepoints, such as a library call. On the shared runtime, the worker is handed off first if it `may_be_slow`.
+/// Runs work that has no safepoints, such as a library call. On the shared runtime, the worker is
+/// handed off first if it `may_be_slow`.
 #[inline]
 pub fn block_in_place_if<T>(may_be_slow: impl FnOnce() -> bool, work: impl FnOnce() -> T) -> T {
     safepoint();
     if !matches!(POLL.get(), PollState::Outside) && may_be_slow() {
         spawn::waiting(|| {
-            // In a loop of short calls, each would take the worker back and start yet another thread.
+            // In a loop of short calls, each would take the worker back and start yet another
+            // thread.
             if HANDOFFS.replace(HANDOFFS.get() + 1) == HANDOFFS_BEFORE_WAIT {
                 std::thread::sleep(HANDOFF_WAIT);
             }
@@ -124,7 +130,8 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::AtomicUsize;
 
-    /// Whether a timer fires while `tasks` tasks spin on two workers. `spin` gets the condition of its loop.
+    /// Whether a timer fires while `tasks` tasks spin on two workers. `spin` gets the condition of
+    /// its loop.
     async fn timer_fires(tasks: usize, spin: fn(&dyn Fn() -> bool)) -> bool {
         let (spinning, has_fired) =
             (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));

@@ -1,4 +1,5 @@
-//! Aggregate functions over the rows of one group at a time: for those that have no cheaper incremental form.
+//! Aggregate functions over the rows of one group at a time: for those that have no cheaper
+//! incremental form.
 
 use crate::encode::{decode, positional_schema};
 use crate::errors::from_datafusion;

@@ -1,5 +1,5 @@
-//! PostgreSQL's assignment casts, for values stored in a column or bound to a parameter. Numbers are rounded and text is parsed.
-//! A value that does not fit is an error, never NULL.
+//! PostgreSQL's assignment casts, for values stored in a column or bound to a parameter. Numbers
+//! are rounded and text is parsed. A value that does not fit is an error, never NULL.
 
 use crate::errors::from_arrow;
 use crate::operators;
@@ -31,7 +31,8 @@ fn has_numbers(array: &DataType) -> bool {
     matches!(array, DataType::List(element) if element.data_type().is_number() || has_numbers(element.data_type()))
 }
 
-/// Whether PostgreSQL has an assignment cast: among numbers, among date/time types, from any type to text, or from a `literal`.
+/// Whether PostgreSQL has an assignment cast: among numbers, among date/time types, from any type
+/// to text, or from a `literal`.
 pub fn is_assignable(from: &DataType, to: &DataType, literal: bool) -> bool {
     let time = |t: &DataType| matches!(t, DataType::Date32 | DataType::Timestamp(..));
     let list = |t: &DataType| {
@@ -282,7 +283,8 @@ pub fn assign_or_null(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
     cast_or_null(array, to, assign)
 }
 
-/// The result of a cast to text. Unlike the wire format, it spells out booleans and always includes an address's prefix length.
+/// The result of a cast to text. Unlike the wire format, it spells out booleans and always includes
+/// an address's prefix length.
 fn spelling(texts: &TextColumn<'_>, row: usize) -> String {
     match texts {
         TextColumn::Bool(values) => values.value(row).to_string(),

@@ -74,7 +74,8 @@ fn of_one_side(expr: &Expr, sides: [&Schema; 2]) -> Result<Option<(usize, Compil
     Ok(None)
 }
 
-/// At most one comparison in each direction, both over values of one type. `condition` is encoded over the left columns followed by the right ones.
+/// At most one comparison in each direction, both over values of one type. `condition` is encoded
+/// over the left columns followed by the right ones.
 pub fn comparisons(condition: &[u8], left: &Schema, right: &Schema) -> Result<Vec<BandComparison>> {
     let (condition, mut pairs, mut found) =
         (decode(condition)?, Vec::new(), Vec::<BandComparison>::new());

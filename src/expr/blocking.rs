@@ -14,7 +14,8 @@ const LARGE_INPUT_BYTES: usize = 1 << 20;
 const LONG_PATTERN_BYTES: usize = 128;
 /// The same product for one search of a regular expression.
 pub(crate) const SLOW_REGEX_STEPS: usize = 1 << 20;
-/// The product of two arguments' sizes. Many functions, such as `translate` and `@>`, compare all pairs of their elements.
+/// The product of two arguments' sizes. Many functions, such as `translate` and `@>`, compare all
+/// pairs of their elements.
 const SLOW_PAIRWISE_STEPS: usize = 1 << 26;
 /// Functions that commonly build a pattern, and whose result is about as long as their arguments.
 const PATTERN_BUILDERS: [&str; 7] =

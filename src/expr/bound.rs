@@ -11,9 +11,11 @@ pub struct RelationSource {
     pub relation: ObjectId,
     /// All its columns, hidden ones included.
     pub schema: SchemaRef,
-    /// The AS OF point: an epoch or Unix seconds as an integer, or a timestamp. `None` reads the current state.
+    /// The AS OF point: an epoch or Unix seconds as an integer, or a timestamp. `None` reads the
+    /// current state.
     pub as_of: Option<Expr>,
-    /// `FOR SYSTEM_TIME AS OF PROCTIME()` in a view: rows are looked up, and changes are not followed.
+    /// `FOR SYSTEM_TIME AS OF PROCTIME()` in a view: rows are looked up, and changes are not
+    /// followed.
     pub is_lookup: bool,
     /// SKIP LOCKED: omits rows locked by other transactions.
     pub skips_locked: bool,
@@ -22,7 +24,8 @@ pub struct RelationSource {
 }
 
 impl RelationSource {
-    /// A relation as it is now. Its key is not declared: DataFusion derives wrong dependencies from it under outer joins and grouping sets.
+    /// A relation as it is now. Its key is not declared: DataFusion derives wrong dependencies from
+    /// it under outer joins and grouping sets.
     pub fn new(relation: ObjectId, schema: SchemaRef) -> Self {
         RelationSource {
             relation,

@@ -1,7 +1,8 @@
 //! Casts with PostgreSQL's rounding, text formats and range errors.
 //!
-//! A lossy cast is planned as an opaque function, because the optimizer moves even narrowing casts across comparisons, and Arrow's
-//! casts use other text formats (`2024-01-01T10:00:00`, `inf`, `[1, 2]`). Lossless casts stay native, so that key ranges can be derived.
+//! A lossy cast is planned as an opaque function, because the optimizer moves even narrowing casts
+//! across comparisons, and Arrow's casts use other text formats (`2024-01-01T10:00:00`, `inf`,
+//! `[1, 2]`). Lossless casts stay native, so that key ranges can be derived.
 
 use crate::assignment::{assign, is_assignable};
 use crate::functions::type_name;
@@ -31,7 +32,8 @@ pub fn function() -> Arc<ScalarUDF> {
     CAST.clone()
 }
 
-/// `expr::to`. A constant is cast immediately, so an invalid literal fails the statement, as in PostgreSQL.
+/// `expr::to`. A constant is cast immediately, so an invalid literal fails the statement, as in
+/// PostgreSQL.
 pub fn cast(expr: Expr, from: &DataType, to: &DataType) -> Result<Expr> {
     if from == to {
         return Ok(expr);

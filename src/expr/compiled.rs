@@ -1,7 +1,8 @@
 //! Evaluation of encoded expressions over batches.
 //!
-//! A batch is evaluated as a whole. On a data error it is bisected until the failing rows are isolated: those become NULL and are
-//! reported. Any other error, such as a broken invariant or an unknown function, fails the call.
+//! A batch is evaluated as a whole. On a data error it is bisected until the failing rows are
+//! isolated: those become NULL and are reported. Any other error, such as a broken invariant or an
+//! unknown function, fails the call.
 //!
 //! A batch whose intermediate values are too large is evaluated in parts: see [`crate::memory`].
 
@@ -56,7 +57,8 @@ enum CompiledForm {
     Physical(Arc<dyn PhysicalExpr>, LikePatterns),
 }
 
-/// Replaces the functions that DataFusion leaves to its optimizer: `coalesce`, and `now`, which becomes the transaction's time.
+/// Replaces the functions that DataFusion leaves to its optimizer: `coalesce`, and `now`, which
+/// becomes the transaction's time.
 pub fn executable(expr: Expr) -> datafusion::common::Result<Expr> {
     let now = LazyCell::new(|| {
         ScalarValue::TimestampMicrosecond(
@@ -85,7 +87,8 @@ pub fn executable(expr: Expr) -> datafusion::common::Result<Expr> {
     Ok(replaced?.data)
 }
 
-/// Stored plans of earlier releases rescale and negate decimals with Arrow's kernels, which would take NaN for a number.
+/// Stored plans of earlier releases rescale and negate decimals with Arrow's kernels, which would
+/// take NaN for a number.
 fn with_nan(expr: Expr, input: &Schema) -> Result<Expr> {
     if !expr.has(|part| matches!(part, Expr::Cast(_) | Expr::Negative(_))) {
         return Ok(expr);
@@ -142,7 +145,8 @@ fn restore(bytes: &[u8], input: &Schema) -> Result<Expr> {
     with_nan(with_plain_text(decode(bytes)?, input)?, input)
 }
 
-/// The result of an expression with one value per row, if it fits into the current allowance of memory.
+/// The result of an expression with one value per row, if it fits into the current allowance of
+/// memory.
 pub fn into_column(value: ColumnarValue, rows: usize) -> Result<ArrayRef> {
     match value {
         ColumnarValue::Array(array) => memory::check().map(|()| array),
@@ -156,12 +160,14 @@ pub fn into_column(value: ColumnarValue, rows: usize) -> Result<ArrayRef> {
 }
 
 impl CompiledExpr {
-    /// Compiles an encoded expression (`protocol::plan::Expr::bytes`) for input columns `input` (columns are referred to by position).
+    /// Compiles an encoded expression (`protocol::plan::Expr::bytes`) for input columns `input`
+    /// (columns are referred to by position).
     pub fn compile(expr: &[u8], input: &Schema) -> Result<Self> {
         Self::from_logical(&restore(expr, input)?, input)
     }
 
-    /// Compiles a logical expression whose columns are named by position ([`crate::encode::column_name`]).
+    /// Compiles a logical expression whose columns are named by position
+    /// ([`crate::encode::column_name`]).
     pub fn from_logical(expr: &Expr, input: &Schema) -> Result<Self> {
         let schema = positional_schema(input)?;
         let kind = match expr {
@@ -200,15 +206,17 @@ impl CompiledExpr {
         Ok(CompiledExpr { kind, data_type, constant_bytes, has_side_effects })
     }
 
-    /// Compiles an encoded expression for batches that hold only the columns that it refers to: returns their positions in `input`, in
-    /// the order in which a batch must have them. For expressions over rows that are costly to put together (join conditions).
+    /// Compiles an encoded expression for batches that hold only the columns that it refers to:
+    /// returns their positions in `input`, in the order in which a batch must have them. For
+    /// expressions over rows that are costly to put together (join conditions).
     pub fn compile_narrow(expr: &[u8], input: &Schema) -> Result<(Self, Vec<usize>)> {
         let (narrow, positions) = narrowed(restore(expr, input)?, input)?;
         let compiled = Self::from_logical(&narrow, &input.project(&positions)?)?;
         Ok((compiled, positions))
     }
 
-    /// Casts the result to a type. A stored plan keeps its column types even if a function's return type has changed.
+    /// Casts the result to a type. A stored plan keeps its column types even if a function's return
+    /// type has changed.
     pub fn with_result_type(self, data_type: &DataType) -> Self {
         match self.kind {
             CompiledForm::Physical(..) => CompiledExpr { data_type: data_type.clone(), ..self },
@@ -229,7 +237,8 @@ impl CompiledExpr {
         }
     }
 
-    /// One value per row. A vectorised failure is retried on halves: failing rows give NULL and are pushed to `errors`, in row order.
+    /// One value per row. A vectorised failure is retried on halves: failing rows give NULL and are
+    /// pushed to `errors`, in row order.
     pub fn evaluate(&self, batch: &RecordBatch, errors: &mut Vec<RowError>) -> Result<ArrayRef> {
         match self.evaluate_strict(batch) {
             Ok(array) => Ok(array),
@@ -243,7 +252,8 @@ impl CompiledExpr {
         }
     }
 
-    /// One value per row, or the error of some failing row: for statements, where an error ends the statement.
+    /// One value per row, or the error of some failing row: for statements, where an error ends the
+    /// statement.
     pub fn evaluate_strict(&self, batch: &RecordBatch) -> Result<ArrayRef> {
         if self.as_column().is_some() {
             return self.evaluate_whole(batch);
@@ -281,7 +291,8 @@ impl CompiledExpr {
         Ok(array)
     }
 
-    /// Evaluates the halves of a batch that failed with `error`; `base` is its first row's position in the whole.
+    /// Evaluates the halves of a batch that failed with `error`; `base` is its first row's position
+    /// in the whole.
     fn isolate(
         &self,
         batch: &RecordBatch,
@@ -348,7 +359,8 @@ mod tests {
         CompiledExpr::compile(&encode(&expr, &schema).unwrap(), &batch.schema()).unwrap()
     }
 
-    /// The first release stored calls of DataFusion's functions, which the build no longer contains.
+    /// The first release stored calls of DataFusion's functions, which the build no longer
+    /// contains.
     #[test]
     fn stored_calls_of_hash_functions_keep_their_results() {
         let batch = batch(vec![None], vec![None], vec![Some("abc")]);

@@ -1,4 +1,5 @@
-//! `extract`, `date_part`, `date_trunc` and `timezone` (for `AT TIME ZONE`), over the full range of each type.
+//! `extract`, `date_part`, `date_trunc` and `timezone` (for `AT TIME ZONE`), over the full range of
+//! each type.
 
 use crate::assignment::assign;
 use crate::pg_types::{self, TIMESTAMP, timestamptz};
@@ -72,7 +73,8 @@ fn external(error: Error) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }
 
-/// The canonical lower-case name of a unit. Zone names are only lowercased, since none is spelled like a unit.
+/// The canonical lower-case name of a unit. Zone names are only lowercased, since none is spelled
+/// like a unit.
 pub(crate) fn lower_unit(name: &str) -> String {
     unit(&name.to_lowercase()).to_owned()
 }
@@ -374,7 +376,8 @@ fn from_millionths(value: i128) -> f64 {
     }
 }
 
-/// A field of an instant in a zone, in millionths. Of an infinity, monotonic fields are infinite and cyclic ones NULL.
+/// A field of an instant in a zone, in millionths. Of an infinity, monotonic fields are infinite
+/// and cyclic ones NULL.
 fn part_in(zone: Zone, field: &str, instant: i64) -> Result<Option<i128>, Error> {
     if matches!(instant, i64::MIN | i64::MAX) {
         let is_monotonic = matches!(

@@ -1,8 +1,9 @@
 //! Serialization of scalar expressions in plans, which are replicated and persisted.
 //!
-//! One version byte, then the protobuf form that `datafusion-proto` gives a logical expression whose columns were renamed to
-//! `c0`, `c1`, ... by position. Functions are written by name and looked up in [`crate::registry`] when they are read.
-//! A version that cannot be read is an error of kind `Corruption`: the job must then be planned again from its SQL text.
+//! One version byte, then the protobuf form that `datafusion-proto` gives a logical expression
+//! whose columns were renamed to `c0`, `c1`, ... by position. Functions are written by name and
+//! looked up in [`crate::registry`] when they are read. A version that cannot be read is an error
+//! of kind `Corruption`: the job must then be planned again from its SQL text.
 
 use crate::errors::from_datafusion;
 use crate::functions::is_text_search_function;
@@ -19,7 +20,8 @@ use eddyline_types::text_search::is_text_search;
 use eddyline_types::vector::is_halfvec;
 use eddyline_types::{Error, Result, SqlState};
 
-/// The newest version of the encoding. Each has more types and functions than the one before, which is written where it suffices.
+/// The newest version of the encoding. Each has more types and functions than the one before, which
+/// is written where it suffices.
 const VERSION: u8 = 4;
 /// Parts of the names of the functions that came with version 2.
 const NEWER_FUNCTIONS: [&str; 7] = [
@@ -58,7 +60,8 @@ pub fn column_name(position: usize) -> String {
     format!("c{position}")
 }
 
-/// Encodes an expression over the columns of `schema`. It must hold no subquery, aggregate or window function.
+/// Encodes an expression over the columns of `schema`. It must hold no subquery, aggregate or
+/// window function.
 pub fn encode(expr: &Expr, schema: &DFSchema) -> Result<Vec<u8>> {
     encode_positional(&positional(expr, schema)?)
 }

@@ -1,6 +1,7 @@
 //! Failures of DataFusion and Arrow as errors with SQLSTATE and Postgres' wording.
 //!
-//! The libraries report errors as text, so this module matches on messages. Unrecognized ones keep their text and get a generic SQLSTATE.
+//! The libraries report errors as text, so this module matches on messages. Unrecognized ones keep
+//! their text and get a generic SQLSTATE.
 
 use crate::pg_types;
 use arrow::error::ArrowError;
@@ -103,14 +104,16 @@ pub fn from_arrow(error: ArrowError) -> Error {
     }
 }
 
-/// Whether an error is specific to a row's data: SQLSTATE class 22, or a subquery with too many rows.
+/// Whether an error is specific to a row's data: SQLSTATE class 22, or a subquery with too many
+/// rows.
 pub fn is_data_error(error: &Error) -> bool {
     let code = error.sqlstate();
     error.kind() == ErrorKind::User
         && (code.0.starts_with("22") || code == SqlState::CARDINALITY_VIOLATION)
 }
 
-/// A data error, a failed cast to a domain, or a syntax or limit error in a value, such as a JSON path in a column.
+/// A data error, a failed cast to a domain, or a syntax or limit error in a value, such as a JSON
+/// path in a column.
 pub fn is_row_error(error: &Error) -> bool {
     is_data_error(error)
         || matches!(error.sqlstate().0, "23502" | "23514" | "42601" | "42704" | "54000" | "54001")

@@ -1,7 +1,8 @@
-//! `max` and `min` over doubles with Postgres' order: NaN is greater than every number, whatever its sign bit.
+//! `max` and `min` over doubles with Postgres' order: NaN is greater than every number, whatever
+//! its sign bit.
 //!
-//! DataFusion compares with `>` and `<`, to which NaN is neither greater nor less. Here doubles become integers that sort alike, and its own
-//! accumulators for integers do the rest.
+//! DataFusion compares with `>` and `<`, to which NaN is neither greater nor less. Here doubles
+//! become integers that sort alike, and its own accumulators for integers do the rest.
 
 use arrow::array::{ArrayRef, AsArray, BooleanArray, PrimitiveArray};
 use arrow::datatypes::{

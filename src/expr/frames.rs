@@ -1,6 +1,8 @@
-//! Any window function over any frame: EXCLUDE, RANGE offsets of every type, offsets that vary by row, aggregates without retraction.
+//! Any window function over any frame: EXCLUDE, RANGE offsets of every type, offsets that vary by
+//! row, aggregates without retraction.
 //!
-//! A frame that only grows is accumulated once. Any other frame is aggregated anew for each row, so the binder prefers DataFusion's evaluators.
+//! A frame that only grows is accumulated once. Any other frame is aggregated anew for each row, so
+//! the binder prefers DataFusion's evaluators.
 
 use crate::registry;
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array, make_comparator, new_empty_array};
@@ -35,7 +37,8 @@ pub struct FrameCall<'a> {
     pub function: &'a str,
     /// `rows`, `range` or `groups`.
     pub units: &'a str,
-    /// Start and end: `unbounded`, `current`, `preceding` or `following`, with a count. For RANGE the value is the key at the bound.
+    /// Start and end: `unbounded`, `current`, `preceding` or `following`, with a count. For RANGE
+    /// the value is the key at the bound.
     pub bounds: [(&'a str, Expr); 2],
     /// What is excluded: `others` (nothing), `row`, `group` or `ties`.
     pub exclude: &'a str,

@@ -1,7 +1,8 @@
 //! Short-circuit evaluation: `x <> 0 AND 10 / x > 1` must not divide by zero.
 //!
-//! Vectorized AND and OR evaluate both operands for all rows. A fallible operand that reads the same columns as the other one is
-//! therefore wrapped in a CASE, whose branches see only their own rows. This runs after the optimizer, which would undo the CASE.
+//! Vectorized AND and OR evaluate both operands for all rows. A fallible operand that reads the
+//! same columns as the other one is therefore wrapped in a CASE, whose branches see only their own
+//! rows. This runs after the optimizer, which would undo the CASE.
 
 use crate::casts::as_cast;
 use crate::operators::Arithmetic;
@@ -32,7 +33,8 @@ pub fn guard_plan_except(
     Ok(plan.transform_down_with_subqueries(|node| node.map_own(one))?.data)
 }
 
-/// Rewrites an expression so that fallible terms run only on rows that the other terms leave undecided.
+/// Rewrites an expression so that fallible terms run only on rows that the other terms leave
+/// undecided.
 pub fn guarded(expr: Expr) -> Result<Expr> {
     Ok(guard(expr)?.data)
 }
@@ -76,7 +78,8 @@ fn unless_decided(op: Operator, decisive: Expr, risky: Expr) -> Expr {
     Expr::Case(Case::new(None, vec![(Box::new(decided), Box::new(answer))], Some(Box::new(risky))))
 }
 
-/// Terms that may all fail: each protects the later ones that read its columns, as in `a::int <> 0 AND 10 / a::int > 1`.
+/// Terms that may all fail: each protects the later ones that read its columns, as in
+/// `a::int <> 0 AND 10 / a::int > 1`.
 fn in_order(op: Operator, mut risky: Vec<Expr>) -> Option<Expr> {
     /// Each term nests one level deeper.
     const MAX_TERMS: usize = 8;
@@ -95,10 +98,11 @@ fn in_order(op: Operator, mut risky: Vec<Expr>) -> Option<Expr> {
 }
 
 /// Functions that reject some values of their argument types.
-const PARTIAL: &str = "ln log log10 sqrt exp power pow div asin acos acosh atanh factorial chr decode convert_from to_date to_timestamp \
-    eddy_to_timestamp to_number make_date make_time make_timestamp make_timestamptz timezone jsonb_array_length json_array_length \
-    jsonb_set jsonb_insert eddy_jsonb_array_elements eddy_jsonb_array_elements_text eddy_jsonb_object_keys eddy_enum_label \
-    eddy_numeric_fit int4range int8range numrange daterange tsrange tstzrange";
+const PARTIAL: &str = "ln log log10 sqrt exp power pow div asin acos acosh atanh factorial chr decode convert_from \
+     to_date to_timestamp eddy_to_timestamp to_number make_date make_time make_timestamp \
+     make_timestamptz timezone jsonb_array_length json_array_length jsonb_set jsonb_insert \
+     eddy_jsonb_array_elements eddy_jsonb_array_elements_text eddy_jsonb_object_keys \
+     eddy_enum_label eddy_numeric_fit int4range int8range numrange daterange tsrange tstzrange";
 
 /// Combines terms into a tree of logarithmic depth.
 fn balanced(op: Operator, mut chain: Vec<Expr>) -> Option<Expr> {
@@ -113,7 +117,8 @@ fn balanced(op: Operator, mut chain: Vec<Expr>) -> Option<Expr> {
     )))
 }
 
-/// Whether the value of an ordinary row can be an error: divisions, [`PARTIAL`] functions, and casts that do not take every value.
+/// Whether the value of an ordinary row can be an error: divisions, [`PARTIAL`] functions, and
+/// casts that do not take every value.
 pub(crate) fn may_fail(expr: &Expr) -> bool {
     let fails = |e: &Expr| {
         let Expr::ScalarFunction(f) = e else { return false };

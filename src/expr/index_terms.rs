@@ -1,4 +1,5 @@
-//! The terms under which a GIN index lists a row, and those that a condition asks for. `docs/FORMAT.md` has their bytes.
+//! The terms under which a GIN index lists a row, and those that a condition asks for.
+//! `docs/FORMAT.md` has their bytes.
 //!
 //! A search may find too many rows, and never too few.
 
@@ -133,7 +134,8 @@ pub enum TermOperator {
 }
 
 impl TermOperator {
-    /// The operator and the other operand, if a condition compares a key of type `of` in a way that its terms can answer.
+    /// The operator and the other operand, if a condition compares a key of type `of` in a way that
+    /// its terms can answer.
     pub fn of_condition<'e>(
         condition: &'e Expr,
         of: &DataType,

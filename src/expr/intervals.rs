@@ -1,4 +1,5 @@
-//! Intervals compare by duration, with 24-hour days and 30-day months. `justify_interval` normalizes equal intervals to one form.
+//! Intervals compare by duration, with 24-hour days and 30-day months. `justify_interval`
+//! normalizes equal intervals to one form.
 
 use crate::operators::time;
 use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array};

@@ -1,8 +1,10 @@
 //! Bounds on the memory that evaluating expressions over one batch allocates.
 //!
-//! An evaluation runs [`within`] an allowance. Functions call [`reserve`] as their result grows, and fail with 53200 when the thread has allocated
-//! more. A [`BatchSplitter`] then retries with fewer rows, so only a single row that is too large fails its statement or job.
-//! The allocator's own per-thread counter is the measure, so intermediate values count too. Without [`install_meter`] only announced sizes do.
+//! An evaluation runs [`within`] an allowance. Functions call [`reserve`] as their result grows,
+//! and fail with 53200 when the thread has allocated more. A [`BatchSplitter`] then retries with
+//! fewer rows, so only a single row that is too large fails its statement or job.
+//! The allocator's own per-thread counter is the measure, so intermediate values count too. Without
+//! [`install_meter`] only announced sizes do.
 
 use arrow::array::{Array, ArrayRef, AsArray, OffsetSizeTrait, RecordBatch};
 use arrow::datatypes::DataType;
@@ -131,7 +133,8 @@ impl BatchSplitter {
         BatchSplitter { rows: 256, fitted: 0, may_retry: false }
     }
 
-    /// Calls `work` with a number of rows, at most `available`, for which it stays within [`batch_bytes`]. Returns that number and the result.
+    /// Calls `work` with a number of rows, at most `available`, for which it stays within
+    /// [`batch_bytes`]. Returns that number and the result.
     pub fn next<T>(
         &mut self,
         available: usize,
@@ -158,7 +161,8 @@ impl BatchSplitter {
     }
 }
 
-/// One column for a batch, computed in parts if its intermediate values are large. Inside an allowance, splitting is left to the caller.
+/// One column for a batch, computed in parts if its intermediate values are large. Inside an
+/// allowance, splitting is left to the caller.
 pub fn evaluate_in_parts(
     batch: &RecordBatch,
     has_side_effects: bool,
@@ -190,7 +194,8 @@ pub fn evaluate_in_parts(
     Ok(arrow::compute::concat(&parts.iter().map(AsRef::as_ref).collect::<Vec<_>>())?)
 }
 
-/// Whether evaluating an expression twice differs from once in more than its value, as with `nextval` and `pg_notify`.
+/// Whether evaluating an expression twice differs from once in more than its value, as with
+/// `nextval` and `pg_notify`.
 pub fn has_side_effects(expr: &dyn PhysicalExpr) -> bool {
     let is_pure = || {
         expr.downcast_ref::<ScalarFunctionExpr>()
@@ -200,7 +205,8 @@ pub fn has_side_effects(expr: &dyn PhysicalExpr) -> bool {
         || expr.children().into_iter().any(|child| has_side_effects(child.as_ref()))
 }
 
-/// Bytes per row of the constants that evaluating an expression may repeat for every row. Our own functions take constants as they are.
+/// Bytes per row of the constants that evaluating an expression may repeat for every row. Our own
+/// functions take constants as they are.
 pub fn repeated_constant_bytes(expr: &dyn PhysicalExpr) -> usize {
     /// Smaller constants cannot fill a batch.
     const SMALL: usize = 256;
@@ -217,7 +223,8 @@ pub fn repeated_constant_bytes(expr: &dyn PhysicalExpr) -> usize {
     repeated.map(|child| repeated_constant_bytes(child.as_ref())).max().unwrap_or(0)
 }
 
-/// The size of a copy of some rows. Unlike Arrow's memory size, it excludes the list elements of other rows.
+/// The size of a copy of some rows. Unlike Arrow's memory size, it excludes the list elements of
+/// other rows.
 pub fn value_bytes(array: &dyn Array, rows: Range<usize>) -> usize {
     fn span<O: OffsetSizeTrait>(offsets: &[O], rows: &Range<usize>) -> Range<usize> {
         offsets[rows.start].as_usize()..offsets[rows.end].as_usize()

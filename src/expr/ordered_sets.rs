@@ -17,7 +17,8 @@ use datafusion::logical_expr::{
 use eddyline_types::{Error, SqlState};
 use std::sync::Arc;
 
-/// These, and `percentile_cont` of doubles as `eddy_interpolated`. Stored plans name DataFusion's, which keeps six digits of the weight.
+/// These, and `percentile_cont` of doubles as `eddy_interpolated`. Stored plans name DataFusion's,
+/// which keeps six digits of the weight.
 pub fn all() -> Vec<Arc<AggregateUDF>> {
     let function = |name, arguments| OrderedSetUdaf {
         name,
@@ -194,7 +195,8 @@ impl Accumulator for OrderedSetAccumulator {
     }
 }
 
-/// DataFusion aggregates with their input order requirement relaxed. Otherwise two calls with different orders would be rejected.
+/// DataFusion aggregates with their input order requirement relaxed. Otherwise two calls with
+/// different orders would be rejected.
 pub fn relaxed() -> Vec<Arc<AggregateUDF>> {
     let relax = |inner, sensitivity| {
         Arc::new(AggregateUDF::from(RelaxedOrderAggregate { inner, sensitivity }))

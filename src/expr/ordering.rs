@@ -1,6 +1,8 @@
-//! PostgreSQL's order for the types that Arrow orders differently: intervals, `jsonb`, arrays and rows.
+//! PostgreSQL's order for the types that Arrow orders differently: intervals, `jsonb`, arrays and
+//! rows.
 //!
-//! Views keep these keys in their state, so the bytes are built on the stored key format and must not change.
+//! Views keep these keys in their state, so the bytes are built on the stored key format and must
+//! not change.
 
 use crate::operators::time::span;
 use arrow::array::{
@@ -110,12 +112,14 @@ pub(crate) fn sort_keys(values: &ArrayRef) -> Result<BinaryArray> {
     Ok(BinaryArray::try_new(offsets, bytes, values.logical_nulls())?)
 }
 
-/// Concatenates the sort key, the value and the key's length, so that the value can be recovered from a `min` or `max`.
+/// Concatenates the sort key, the value and the key's length, so that the value can be recovered
+/// from a `min` or `max`.
 pub(crate) fn pack(values: &ArrayRef) -> Result<ArrayRef> {
     packed(&sort_keys(values)?, values)
 }
 
-/// As [`pack`], but in the order of other columns, and never NULL. `order` has three entries for each: its values, DESC, and NULLS FIRST.
+/// As [`pack`], but in the order of other columns, and never NULL. `order` has three entries for
+/// each: its values, DESC, and NULLS FIRST.
 pub(crate) fn pack_by(values: &ArrayRef, order: &[ArrayRef]) -> Result<ArrayRef> {
     let is_set = |flag: &ArrayRef| flag.as_boolean().true_count() > 0;
     let field = |key: &[ArrayRef]| KeyField {

@@ -15,7 +15,8 @@ pub fn timestamptz() -> DataType {
 
 pub use eddyline_types::sql_types::NUMERIC;
 
-/// The short name by the first word of an Arrow type's own text (`Int64`, `Decimal128(38, 10)`), as error messages name types.
+/// The short name by the first word of an Arrow type's own text (`Int64`, `Decimal128(38, 10)`), as
+/// error messages name types.
 pub fn name_of_arrow_word(word: &str) -> &str {
     match word {
         "Int8" | "Int16" | "UInt8" => "smallint",

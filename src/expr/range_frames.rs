@@ -108,7 +108,8 @@ impl RangeFrame {
         Ok(doubles(&self.key, rows)?.map(|(keys, _)| keys))
     }
 
-    /// The key range of all frames that contain a changed row; `None` if unknown. Rows with a NULL key are only in each other's frames.
+    /// The key range of all frames that contain a changed row; `None` if unknown. Rows with a NULL
+    /// key are only in each other's frames.
     pub fn around(&self, changed: &RecordBatch) -> Result<Option<RangeInclusive<f64>>> {
         let Some((keys, of)) = doubles(&self.key, changed)? else { return Ok(None) };
         let mut width = self.width;

@@ -1,8 +1,9 @@
 //! Sort keys with which DataFusion finds the right RANGE frames.
 //!
-//! Where a key plus an offset overflows, DataFusion takes the edge of the partition for the bound, and so includes NULLs or distant rows.
-//! That happens near the ends of `bigint`, for an infinite time, and beyond chrono's last year. Stored plans keep the written key:
-//! calls are rewritten just before they are compiled.
+//! Where a key plus an offset overflows, DataFusion takes the edge of the partition for the bound,
+//! and so includes NULLs or distant rows. That happens near the ends of `bigint`, for an infinite
+//! time, and beyond chrono's last year. Stored plans keep the written key: calls are rewritten just
+//! before they are compiled.
 
 use crate::walk::WalkPlan;
 use arrow::array::{ArrayRef, AsArray, RecordBatch};
@@ -38,11 +39,13 @@ enum KeyForm {
     Integer,
     /// A time, as microseconds in 128 bits.
     Micros,
-    /// A time to which months are added, which needs the calendar. No offset is longer than `reach` microseconds.
+    /// A time to which months are added, which needs the calendar. No offset is longer than `reach`
+    /// microseconds.
     Calendar { reach: i128 },
 }
 
-/// The finite time that stands for infinity in [`KeyForm::Calendar`], or the error for one that an offset would take out of the calendar.
+/// The finite time that stands for infinity in [`KeyForm::Calendar`], or the error for one that an
+/// offset would take out of the calendar.
 fn within_calendar(micros: i64, reach: i128) -> Result<i64> {
     // With a very long offset, a stand-in would leave no room for ordinary times.
     let infinity = (reach < CALENDAR / 8).then_some(CALENDAR - reach);
@@ -179,8 +182,8 @@ fn with_offsets(
 /// A call over the key in its new form.
 struct RewrittenCall {
     call: Expr,
-    /// If the frame excludes the current row: the condition that a time is infinite, and the call for such rows.
-    /// An offset does not move infinity, but it moves the stand-in.
+    /// If the frame excludes the current row: the condition that a time is infinite, and the call
+    /// for such rows. An offset does not move infinity, but it moves the stand-in.
     at_infinity: Option<(Expr, Expr)>,
 }
 

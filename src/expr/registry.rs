@@ -1,6 +1,7 @@
 //! The function registry: DataFusion's functions and Eddyline's own.
 //!
-//! One registry for planning, for decoding stored expressions and for batch execution, so that a view and its batch oracle call the same code.
+//! One registry for planning, for decoding stored expressions and for batch execution, so that a
+//! view and its batch oracle call the same code.
 
 use crate::{
     casts, dates, extremes, functions, intervals, like_escape, ordered_sets, rounding,
@@ -22,8 +23,9 @@ use std::sync::{Arc, LazyLock};
 static STATE: LazyLock<SessionState> = LazyLock::new(|| {
     let mut state =
         SessionStateBuilder::new().with_config(session_config()).with_default_features().build();
-    // Deregistering a function removes all its aliases, so remove every replaced function before registering any. A state derived from
-    // this one registers each function under all its aliases, in arbitrary order.
+    // Deregistering a function removes all its aliases, so remove every replaced function before
+    // registering any. A state derived from this one registers each function under all its aliases,
+    // in arbitrary order.
     for function in native_functions() {
         // The name may be an alias of the old function.
         let old = state.scalar_functions().get(function.name()).map(|old| old.name().to_owned());
@@ -55,7 +57,8 @@ static STATE: LazyLock<SessionState> = LazyLock::new(|| {
 
 static TASK: LazyLock<Arc<TaskContext>> = LazyLock::new(|| STATE.task_ctx());
 
-/// A session with all functions and no tables. Cheap to clone; the serving engine builds its own on it.
+/// A session with all functions and no tables. Cheap to clone; the serving engine builds its own on
+/// it.
 pub fn session_state() -> &'static SessionState {
     &STATE
 }
@@ -76,7 +79,8 @@ pub fn session_config() -> SessionConfig {
     SessionConfig::from(options)
 }
 
-/// The identity function. It hides its argument from the optimizer, and marks the comparison of `(a, b) IN (subquery)`.
+/// The identity function. It hides its argument from the optimizer, and marks the comparison of
+/// `(a, b) IN (subquery)`.
 pub const CELL: &str = "eddy_cell";
 
 fn cell() -> Arc<ScalarUDF> {
@@ -155,7 +159,8 @@ const EXPOSED_DATAFUSION_FUNCTIONS: [&str; 15] = [
     "struct",
 ];
 
-/// A scalar function that statements may call. DataFusion has many more, some with PostgreSQL's names but other semantics.
+/// A scalar function that statements may call. DataFusion has many more, some with PostgreSQL's
+/// names but other semantics.
 pub fn callable(name: &str) -> Option<Arc<ScalarUDF>> {
     EXPOSED_DATAFUSION_FUNCTIONS
         .contains(&name)

@@ -1,5 +1,5 @@
-//! `round`, `trunc`, `ceil` and `floor` as in PostgreSQL: floats round half to even, decimals round half away from zero, and a decimal
-//! result has the requested scale.
+//! `round`, `trunc`, `ceil` and `floor` as in PostgreSQL: floats round half to even, decimals round
+//! half away from zero, and a decimal result has the requested scale.
 
 use crate::assignment::assign;
 use crate::operators::no_operator;

@@ -1,4 +1,5 @@
-//! The optimizer rules that may run. A rule that a DataFusion upgrade adds stays off until it is listed here.
+//! The optimizer rules that may run. A rule that a DataFusion upgrade adds stays off until it is
+//! listed here.
 //!
 //! `tests/it/conformance.rs` compares the results of queries with and without each optional rule.
 
@@ -44,7 +45,8 @@ pub const LOGICAL: [&str; 10] = [
 
 /// Physical rules that make plans faster.
 ///
-/// Left out for wrong results: `LimitPushPastWindows` cuts the input of `count(*) OVER ()`, and `FilterPushdown` confuses columns of one name.
+/// Left out for wrong results: `LimitPushPastWindows` cuts the input of `count(*) OVER ()`, and
+/// `FilterPushdown` confuses columns of one name.
 pub const PHYSICAL: [&str; 2] = ["ProjectionPushdown", "CombinePartialFinalAggregate"];
 
 /// The required logical rules and the chosen optional ones, in DataFusion's order.
@@ -72,7 +74,8 @@ pub fn prune_columns(
     )
 }
 
-/// The same for physical rules. `enforcement` places sorts and exchanges instead of `EnsureRequirements`, which trusts unproven sort orders.
+/// The same for physical rules. `enforcement` places sorts and exchanges instead of
+/// `EnsureRequirements`, which trusts unproven sort orders.
 pub fn physical(is_chosen: &dyn Fn(&str) -> bool, enforcement: PhysicalRule) -> Vec<PhysicalRule> {
     let mut rules = PhysicalOptimizer::new().rules;
     rules.retain(|rule| {
@@ -128,7 +131,8 @@ impl OptimizerRule for GuardedRule {
             }
             // It would move a constant condition below the aggregate.
             ("push_down_filter", plan) if filters_total(&plan) => Ok(Transformed::no(plan)),
-            // These two trust functional dependencies, which DataFusion keeps through Unnest and outer joins.
+            // These two trust functional dependencies, which DataFusion keeps through Unnest and
+            // outer joins.
             ("replace_distinct_aggregate", LogicalPlan::Distinct(Distinct::All(input)))
                 if !input.schema().fields().is_empty() =>
             {
@@ -237,7 +241,8 @@ fn is_shield(expr: &Expr) -> bool {
     matches!(expr, Expr::Alias(alias) if alias.name == SHIELD)
 }
 
-/// The simplifier intersects IN lists as sets of expressions, which is wrong for NULLs, columns and parameters. This keeps them apart.
+/// The simplifier intersects IN lists as sets of expressions, which is wrong for NULLs, columns and
+/// parameters. This keeps them apart.
 fn shielded(expr: Expr) -> Result<Transformed<Expr>> {
     let mut lists = 0;
     let has_two = expr.has(|part| {

@@ -1,4 +1,5 @@
-//! Cumulative window functions, whose frame starts with the partition: ranks, counts, sums, minimums and maximums.
+//! Cumulative window functions, whose frame starts with the partition: ranks, counts, sums,
+//! minimums and maximums.
 
 use crate::encode::column_name;
 use crate::pg_types::NUMERIC;
@@ -53,7 +54,8 @@ fn is_number(data_type: &DataType, sum: &DataType) -> bool {
     }
 }
 
-/// Recognizes a cumulative call. `input` holds the columns that it reads, and `output` is its result type.
+/// Recognizes a cumulative call. `input` holds the columns that it reads, and `output` is its
+/// result type.
 pub(crate) fn running(expr: &Expr, input: &Schema, output: &DataType) -> Option<CumulativeWindow> {
     let Expr::WindowFunction(function) = expr else { return None };
     let params = &function.params;

@@ -1,4 +1,5 @@
-//! Variance and standard deviation from an exact count, sum and sum of squares, so retractions cause no rounding drift.
+//! Variance and standard deviation from an exact count, sum and sum of squares, so retractions
+//! cause no rounding drift.
 
 use crate::legacy;
 use arrow::array::{Array, ArrayRef, AsArray, Decimal256Array};

@@ -1,4 +1,5 @@
-//! `sum` for queries and window frames. It adds `numeric` values itself, because DataFusion knows neither their scales nor NaN.
+//! `sum` for queries and window frames. It adds `numeric` values itself, because DataFusion knows
+//! neither their scales nor NaN.
 
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray};
 use arrow::buffer::NullBuffer;

@@ -1,7 +1,8 @@
 //! The window functions behind sessions and ASOF JOIN.
 //!
-//! `eddy_session(time, gap, is_end)` over ascending times gives the start or the end of each row's session.
-//! `eddy_asof(value, is_left)` over the union of a join's sides gives the value of the last row that is not a left one.
+//! `eddy_session(time, gap, is_end)` over ascending times gives the start or the end of each row's
+//! session. `eddy_asof(value, is_left)` over the union of a join's sides gives the value of the
+//! last row that is not a left one.
 
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array, UInt32Array, new_empty_array};
 use arrow::compute::{cast, take};
@@ -139,7 +140,8 @@ impl PartitionEvaluator for TimeFrame {
     }
 }
 
-/// A session ends one gap after its last row, and a row at that very time starts the next one. An infinite time stays infinite.
+/// A session ends one gap after its last row, and a row at that very time starts the next one. An
+/// infinite time stays infinite.
 fn session_bounds(
     times: &Int64Array,
     gap: i64,

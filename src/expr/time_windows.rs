@@ -1,6 +1,8 @@
-//! `eddy_tumble(time, size)` and `eddy_hop(time, slide, size)`, which implement TUMBLE and HOP. Windows are aligned to 1970-01-01.
+//! `eddy_tumble(time, size)` and `eddy_hop(time, slide, size)`, which implement TUMBLE and HOP.
+//! Windows are aligned to 1970-01-01.
 //!
-//! Each function may have two more arguments: an offset and a time zone, whose wall clock the bounds then follow.
+//! Each function may have two more arguments: an offset and a time zone, whose wall clock the
+//! bounds then follow.
 
 use crate::assignment::assign;
 use crate::pg_types::TIMESTAMP;
@@ -28,7 +30,8 @@ const MAX_WINDOWS: usize = 10_000;
 
 /// `(start, slide, size)`: the end of a window.
 pub const WINDOW_END: &str = "eddy_window_end";
-/// `(time, slide, size)`: the start of the first window that ends after a time, whether or not it contains it.
+/// `(time, slide, size)`: the start of the first window that ends after a time, whether or not it
+/// contains it.
 pub const FIRST_WINDOW: &str = "eddy_first_window";
 
 /// All functions.
@@ -172,7 +175,8 @@ fn out_of_range() -> DataFusionError {
     external(Error::user(SqlState::DATETIME_OVERFLOW, "timestamp out of range"))
 }
 
-/// The windows of one call. A *bound* is a multiple of the slide: the wall-clock time of a window's start, less the offset.
+/// The windows of one call. A *bound* is a multiple of the slide: the wall-clock time of a window's
+/// start, less the offset.
 #[derive(Clone, Copy)]
 struct WindowGrid {
     slide: WindowSpan,

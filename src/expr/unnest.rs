@@ -1,4 +1,5 @@
-//! The rows of set-returning functions: each input row once for every element of its lists, in parts of bounded size.
+//! The rows of set-returning functions: each input row once for every element of its lists, in
+//! parts of bounded size.
 
 use crate::memory::{batch_bytes, value_bytes};
 use arrow::array::{Array, ArrayRef, AsArray, ListArray, UInt32Array, new_null_array};
@@ -7,7 +8,8 @@ use eddyline_types::{Error, Result};
 
 /// The iteration state over one input batch.
 pub struct UnnestCursor {
-    /// Each column, and whether it is unnested. Lists are zipped; shorter ones are padded with NULL.
+    /// Each column, and whether it is unnested. Lists are zipped; shorter ones are padded with
+    /// NULL.
     columns: Vec<(ArrayRef, bool)>,
     lists: Vec<ListArray>,
     rows: usize,

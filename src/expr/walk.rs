@@ -1,4 +1,5 @@
-//! Traversal of expressions and plans. DataFusion's generic traversals would be monomorphized for every closure.
+//! Traversal of expressions and plans. DataFusion's generic traversals would be monomorphized for
+//! every closure.
 
 use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};

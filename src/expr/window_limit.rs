@@ -1,4 +1,5 @@
-//! Limits the results of `array_agg` and `string_agg` as window functions, which grow with the square of a partition's rows.
+//! Limits the results of `array_agg` and `string_agg` as window functions, which grow with the
+//! square of a partition's rows.
 
 use crate::memory;
 use arrow::array::ArrayRef;
@@ -11,7 +12,8 @@ use datafusion::logical_expr::{
 use eddyline_types::{Error, SqlState};
 use std::sync::Arc;
 
-/// Makes the function fail with 53200 when its results for one partition are too large. Its name, which stored plans hold, stays.
+/// Makes the function fail with 53200 when its results for one partition are too large. Its name,
+/// which stored plans hold, stays.
 pub fn limit_results(function: &mut WindowFunctionDefinition) {
     if let WindowFunctionDefinition::AggregateUDF(aggregate) = function
         && matches!(aggregate.name(), "array_agg" | "string_agg")
@@ -30,7 +32,8 @@ pub(crate) fn count_result(total: &mut usize, value: &ScalarValue, rows: usize) 
     if *total <= memory::row_allowance() {
         return Ok(());
     }
-    // Not `memory::exceeded`, which restarts the query with smaller batches: the partition would be as large.
+    // Not `memory::exceeded`, which restarts the query with smaller batches: the partition would be
+    // as large.
     let error = Error::user(
         SqlState::OUT_OF_MEMORY,
         "out of memory: the results of a window function are too large",

@@ -131,7 +131,8 @@ impl CompiledWindow {
         )?)
     }
 
-    /// For a bounded RANGE frame, the key range of all frames that contain any of these rows; `None` if unknown.
+    /// For a bounded RANGE frame, the key range of all frames that contain any of these rows;
+    /// `None` if unknown.
     pub fn keys_around(
         &self,
         columns: Vec<ArrayRef>,

@@ -78,7 +78,8 @@ pub fn to_base64(bytes: &[u8]) -> String {
     text
 }
 
-/// The unscaled value in minimal two's complement; `None` if the text is not a number or exceeds the precision.
+/// The unscaled value in minimal two's complement; `None` if the text is not a number or exceeds
+/// the precision.
 pub(crate) fn unscaled(digits: &str, precision: u16, scale: i16) -> Option<Vec<u8>> {
     let unit = Numeric::Small(1, scale.min(0).unsigned_abs().into());
     Numeric::parse(digits)

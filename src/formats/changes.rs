@@ -1,9 +1,12 @@
-//! Packets of change data capture: the changes of one table, with values as PostgreSQL's text. They are never stored.
+//! Packets of change data capture: the changes of one table, with values as PostgreSQL's text. They
+//! are never stored.
 //!
-//! A packet is a value with the column names, each followed by a zero byte, then records. A record is one of [`record`], then a value for each
-//! column (none after TRUNCATE). A value is its length as a big-endian `i32`, then its bytes, as in PostgreSQL's DataRow.
+//! A packet is a value with the column names, each followed by a zero byte, then records. A record
+//! is one of [`record`], then a value for each column (none after TRUNCATE). A value is its length
+//! as a big-endian `i32`, then its bytes, as in PostgreSQL's DataRow.
 //!
-//! On the way to a table's job the names are replaced by [`positional_name`]s, which stay valid through renames.
+//! On the way to a table's job the names are replaced by [`positional_name`]s, which stay valid
+//! through renames.
 
 use crate::convert::{Datum, RecordError, RowBatchBuilder, RowBuilder, shown};
 use arrow::array::RecordBatch;
@@ -27,7 +30,8 @@ pub mod record {
     pub const TRUNCATE: u8 = b'T';
 }
 
-/// Starts a text that says why the upstream value has none for its column. Since it is not UTF-8, no type reads it.
+/// Starts a text that says why the upstream value has none for its column. Since it is not UTF-8,
+/// no type reads it.
 pub const INVALID: &[u8] = b"\\\xff";
 
 const NULL: i32 = -1;
@@ -68,7 +72,8 @@ pub fn positional_name(positions: impl Iterator<Item = usize>) -> String {
     format!("{POSITIONAL}{}", positions.map(|at| format!("{at},")).collect::<String>())
 }
 
-/// A last name that has no values in the records: it gives a stored column the same value in all rows.
+/// A last name that has no values in the records: it gives a stored column the same value in all
+/// rows.
 pub fn constant_name(position: usize, value: &str) -> String {
     format!("{CONSTANT}{position}={value}")
 }
@@ -122,7 +127,8 @@ pub fn next_value<'a>(bytes: &mut &'a [u8]) -> Result<CdcValue<'a>> {
     })
 }
 
-/// The index of a column among the upstream columns. An exact match wins over a case-insensitive one.
+/// The index of a column among the upstream columns. An exact match wins over a case-insensitive
+/// one.
 pub fn find_column<'a>(names: impl Iterator<Item = &'a str> + Clone, ours: &str) -> Option<usize> {
     names
         .clone()
@@ -214,8 +220,8 @@ impl ChangeDecoder {
         Ok(())
     }
 
-    /// Adds the rows of a packet. A value that its column cannot hold becomes NULL and an error record.
-    /// `is_copying`: a change that leaves out values may be dropped if its row is missing.
+    /// Adds the rows of a packet. A value that its column cannot hold becomes NULL and an error
+    /// record. `is_copying`: a change that leaves out values may be dropped if its row is missing.
     pub fn decode(
         &mut self,
         packet: &[u8],

@@ -1,4 +1,5 @@
-//! Debezium's change events: the envelope, and the placeholder for large values that an UPDATE did not change.
+//! Debezium's change events: the envelope, and the placeholder for large values that an UPDATE did
+//! not change.
 
 use crate::convert::Datum;
 use crate::json::{JsonProducer, JsonReader, JsonRecord, raw_fields};

@@ -1,7 +1,8 @@
 //! Decodes messages into row changes, according to a source's FORMAT and ENCODE.
 //!
-//! A message has a key and a value. PLAIN: the value is a new row. UPSERT: it is the newest row of its key, and a tombstone deletes that.
-//! DEBEZIUM: it is a change event. Key columns that the value lacks come from the message key.
+//! A message has a key and a value. PLAIN: the value is a new row. UPSERT: it is the newest row of
+//! its key, and a tombstone deletes that. DEBEZIUM: it is a change event. Key columns that the
+//! value lacks come from the message key.
 
 pub use crate::debezium::UNAVAILABLE;
 pub use crate::key::KeyFormat;
@@ -33,8 +34,14 @@ impl ChangeFormat {
             "" | "plain" => Ok(ChangeFormat::Plain),
             "upsert" => Ok(ChangeFormat::Upsert),
             "debezium" => Ok(ChangeFormat::Debezium),
-            other => Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("FORMAT {} is not known", other.to_uppercase()))
-                .with_hint("Use FORMAT PLAIN, UPSERT or DEBEZIUM, and then ENCODE with an encoding such as JSON.")),
+            other => Err(Error::user(
+                SqlState::INVALID_PARAMETER_VALUE,
+                format!("FORMAT {} is not known", other.to_uppercase()),
+            )
+            .with_hint(
+                "Use FORMAT PLAIN, UPSERT or DEBEZIUM, and then ENCODE with an encoding such as \
+                 JSON.",
+            )),
         }
     }
 }
@@ -222,7 +229,8 @@ impl MessageDecoder {
         })
     }
 
-    /// Appends the changes of a message: all of them or none. `true`: the last one is a TRUNCATE, which must end its batch.
+    /// Appends the changes of a message: all of them or none. `true`: the last one is a TRUNCATE,
+    /// which must end its batch.
     pub fn decode(&mut self, message: &SourceMessage<'_>) -> Result<bool, DecodeFailure> {
         let MessageDecoder { columns, context, scratch } = self;
         let record = match message.value {
@@ -297,7 +305,8 @@ impl DecoderContext {
                 }
             }
             (MessageEncoding::Schema { .. }, _) => {
-                let missing = "the message does not begin with the ID of a schema (schema registry wire format)";
+                let missing = "the message does not begin with the ID of a schema (schema \
+                               registry wire format)";
                 let (id, body) =
                     unframed(bytes).ok_or_else(|| Error::user(SqlState::INVALID_TEXT, missing))?;
                 (self.schema(id)?, body)
@@ -306,7 +315,8 @@ impl DecoderContext {
         Ok(schema.record(body, self.message_name(), names, scratch)?)
     }
 
-    /// Fills a row from the metadata, the record's fields and, for unset key columns, the message key.
+    /// Fills a row from the metadata, the record's fields and, for unset key columns, the message
+    /// key.
     #[inline]
     fn fill(
         &self,
@@ -402,7 +412,8 @@ impl DecoderContext {
             DebeziumOperation::Message => {}
             DebeziumOperation::Truncate if !message.is_ordered => {
                 let error = Error::unsupported(
-                    "TRUNCATE was not applied: it cannot be ordered against the events of other partitions",
+                    "TRUNCATE was not applied: it cannot be ordered against the events of other \
+                     partitions",
                 );
                 return Err(error
                     .with_hint("Delete the old rows by hand, or use a topic with one partition.")
@@ -433,7 +444,8 @@ impl DecoderContext {
     }
 }
 
-/// Debezium sends a change of its own key as a delete and an insert. The table may have another key, which changes in an update.
+/// Debezium sends a change of its own key as a delete and an insert. The table may have another
+/// key, which changes in an update.
 fn delete_old_key(
     before: &EncodedRecord<'_>,
     columns: &mut RowBatchBuilder,

@@ -291,7 +291,8 @@ fn avro_changes_have_two_rows_and_keys_their_own_schema() {
     );
 }
 
-/// A descriptor: `message Row { int64 id = 1; string name = 2; repeated string tags = 3; Place place = 4; }`, `message Place { string city = 1; }`.
+/// A descriptor: `message Row { int64 id = 1; string name = 2; repeated string tags = 3; Place
+/// place = 4; }`, `message Place { string city = 1; }`.
 fn descriptor() -> Vec<u8> {
     let text = |tag: u8, value: &[u8]| [&[tag, value.len() as u8][..], value].concat();
     let field = |name: &str, number: u8, label: u8, kind: u8, type_name: &str| {
@@ -367,7 +368,8 @@ fn proto() -> eddyline_types::Result<SchemaSource> {
     })
 }
 
-/// The second message of [`PROTO`]: `place` comes in two parts, and another oneof member follows `name`.
+/// The second message of [`PROTO`]: `place` comes in two parts, and another oneof member follows
+/// `name`.
 const INDEXED: &[u8] = b"\x02\x02\x08\x05\x22\x05\x0a\x03Ulm\x12\x01a\x22\x02\x10\x01\x38\x01\x2a\x02\x08\x3c\x32\x05\x0a\x01\x7b\x18\x01";
 
 #[test]
@@ -458,7 +460,8 @@ fn no_bytes_break_a_decoder() {
     }
 }
 
-/// Rates of decoding events of about 200 bytes into five columns, on one core: `cargo test --release -p eddyline-formats -- --ignored --nocapture rates`.
+/// Rates of decoding events of about 200 bytes into five columns, on one core: `cargo test
+/// --release -p eddyline-formats -- --ignored --nocapture rates`.
 #[test]
 #[ignore = "a benchmark"]
 #[allow(clippy::disallowed_methods, reason = "it measures")]

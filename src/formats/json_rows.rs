@@ -1,7 +1,9 @@
 //! Arrow values as JSON: numbers stay numbers, what JSON has no type for is text.
 //!
-//! `numeric` is text (JSON readers would round it), so are NaN and the infinities; `bigint` is a number even beyond 2^53; timestamps are
-//! ISO 8601 (`2024-01-31T10:00:00.5`, with `Z` for those with time zone); arrays, vectors, composites and `jsonb` nest; everything else is Postgres' text.
+//! `numeric` is text (JSON readers would round it), so are NaN and the infinities; `bigint` is a
+//! number even beyond 2^53; timestamps are ISO 8601 (`2024-01-31T10:00:00.5`, with `Z` for those
+//! with time zone); arrays, vectors, composites and `jsonb` nest; everything else is Postgres'
+//! text.
 
 use arrow::array::{Array, RecordBatch};
 use arrow::datatypes::SchemaRef;

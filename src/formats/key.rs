@@ -1,4 +1,5 @@
-//! Message keys without a schema, as the usual serializers write them: JSON, text, big-endian integers and raw bytes.
+//! Message keys without a schema, as the usual serializers write them: JSON, text, big-endian
+//! integers and raw bytes.
 
 use crate::convert::{Datum, RecordError, RowBuilder, record_error};
 use crate::json::{JsonProducer, JsonReader};

@@ -1,11 +1,14 @@
 //! Formats: bytes to typed columns, and rows to bytes. No I/O.
 //!
-//! Every decoder turns its bytes into [`Datum`]s, and [`convert`] alone turns those into SQL values.
+//! Every decoder turns its bytes into [`Datum`]s, and [`convert`] alone turns those into SQL
+//! values.
 //!
-//! Reading order: [`convert`], `logical` (logical types of Avro and Kafka Connect), the encodings [`json`], [`csv`], [`avro`] and [`protobuf`],
-//! [`decoder`] (messages with key and value) with `debezium` and `key`, [`transcode`] (compression and character sets of files),
-//! [`infer`] (columns from samples), [`json_rows`] (JSON of rows), [`message`] (changes as messages), [`changes`] (change data capture),
-//! [`mod@parquet`] and [`writer_pool`] (parallel encoding of files).
+//! Reading order: [`convert`], `logical` (logical types of Avro and Kafka Connect), the encodings
+//! [`json`], [`csv`], [`avro`] and [`protobuf`], [`decoder`] (messages with key and value) with
+//! `debezium` and `key`, [`transcode`] (compression and character sets of files), [`infer`]
+//! (columns from samples), [`json_rows`] (JSON of rows), [`message`] (changes as messages),
+//! [`changes`] (change data capture), [`mod@parquet`] and [`writer_pool`] (parallel encoding of
+//! files).
 
 pub mod avro;
 mod binary;

@@ -6,7 +6,8 @@ use arrow::datatypes::IntervalMonthDayNano;
 use eddyline_types::{Error, Result, SqlState};
 use std::borrow::Cow;
 
-/// What Debezium sends for `infinity` and `-infinity` of PostgreSQL's timestamps. For a column of milliseconds it may divide them by 1000.
+/// What Debezium sends for `infinity` and `-infinity` of PostgreSQL's timestamps. For a column of
+/// milliseconds it may divide them by 1000.
 const INFINITE_TIMESTAMPS: [i64; 2] = [9_223_372_036_825_200_000, -9_223_372_036_832_400_000];
 /// The same of its dates: counts of days that overflowed 32 bits, in a snapshot and in the stream.
 const INFINITE_DATES: [i64; 4] = [-622_191_234, -625_821_272, -2_147_472_692, -2_147_472_691];
@@ -86,7 +87,8 @@ impl LogicalAnnotation {
         }
     }
 
-    /// Interprets a physical value. A value of an unexpected physical type is unchanged, as Avro's specification requires.
+    /// Interprets a physical value. A value of an unexpected physical type is unchanged, as Avro's
+    /// specification requires.
     pub(crate) fn apply(self, datum: Datum<'_>) -> Result<Datum<'_>> {
         Ok(match (self, datum) {
             (LogicalAnnotation::Plain, datum) => datum,
@@ -117,7 +119,8 @@ impl LogicalAnnotation {
             (LogicalAnnotation::Interval, Datum::Bytes(bytes)) => {
                 months_days_millis(&bytes).unwrap_or(Datum::Bytes(bytes))
             }
-            // Sinks write a NUMERIC without a scale as this type, so its trailing zeros are padding.
+            // Sinks write a NUMERIC without a scale as this type, so its trailing zeros are
+            // padding.
             (LogicalAnnotation::Decimal { precision: 76, scale: 38 }, Datum::Bytes(bytes)) => {
                 match decimal(&bytes, 38)? {
                     Datum::Decimal(text) => {

@@ -115,7 +115,8 @@ pub struct EncodedMessage<'a> {
 }
 
 impl MessageEncoder {
-    /// Calls `send` for every message, in order, and returns the changes that cannot be encoded. `millis` is the time of change events.
+    /// Calls `send` for every message, in order, and returns the changes that cannot be encoded.
+    /// `millis` is the time of change events.
     pub fn each(
         &self,
         kinds: &Int16Array,
@@ -206,7 +207,8 @@ fn event(
     Ok(())
 }
 
-/// `1.0` and `1.00` are one key, so they must have one partition and replace each other in a compacted topic.
+/// `1.0` and `1.00` are one key, so they must have one partition and replace each other in a
+/// compacted topic.
 pub fn with_trimmed_numbers(keys: &RecordBatch) -> Result<RecordBatch> {
     let trimmed = |column: &arrow::array::ArrayRef| {
         if *column.data_type() == eddyline_types::numeric::NUMERIC {

@@ -1,4 +1,5 @@
-//! Decompression (gzip, zstd), character set conversion and line ending detection, all chosen from a file's first bytes.
+//! Decompression (gzip, zstd), character set conversion and line ending detection, all chosen from
+//! a file's first bytes.
 
 pub use encoding_rs::Encoding as Charset;
 
@@ -44,7 +45,8 @@ pub fn check_is_text(head: &[u8]) -> Result<()> {
     }
 }
 
-/// The byte that ends lines: CR if the first line ends with that alone. Line breaks between two `quote`s do not count.
+/// The byte that ends lines: CR if the first line ends with that alone. Line breaks between two
+/// `quote`s do not count.
 pub fn newline(head: &[u8], quote: Option<u8>) -> u8 {
     let mut is_quoted = false;
     let end = head.iter().position(|byte| {
@@ -191,7 +193,8 @@ impl Transcoder {
         Ok(read)
     }
 
-    /// Appends the rest of the text. `false`: the compressed data ends too early, or its checksum is wrong.
+    /// Appends the rest of the text. `false`: the compressed data ends too early, or its checksum
+    /// is wrong.
     pub fn finish(&mut self, out: &mut Vec<u8>) -> Result<bool> {
         while let Some(inflater) = &mut self.inflater {
             let before = self.inflated.len();

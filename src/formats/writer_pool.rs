@@ -1,6 +1,7 @@
 //! The parallel writers of a node's sinks.
 //!
-//! A sink's delivery task is its committer: it cuts the log into parts, hands them to this pool, and publishes the results in one step.
+//! A sink's delivery task is its committer: it cuts the log into parts, hands them to this pool,
+//! and publishes the results in one step.
 
 use eddyline_env::spawn::{self, JoinHandle};
 use eddyline_types::{Error, Result};

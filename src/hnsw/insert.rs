@@ -1,4 +1,5 @@
-//! Adds and removes entries. A node's level follows from its vector, so equal batches give an equal log.
+//! Adds and removes entries. A node's level follows from its vector, so equal batches give an equal
+//! log.
 
 use crate::links::{LinkList, LinkPlanner, NewNode};
 use crate::log::{RedoLog, RedoRecord};
@@ -74,7 +75,8 @@ impl SegmentWriter {
             + 4 * (self.lengths[0].len() + self.lengths[1].len())
     }
 
-    /// Closes an epoch, with the stamps of its pages. Searches for those pages see its changes from now on.
+    /// Closes an epoch, with the stamps of its pages. Searches for those pages see its changes from
+    /// now on.
     pub fn seal(&mut self, stamps: impl IntoIterator<Item = u64>) {
         self.segment.write().stamps.extend(stamps);
     }

@@ -1,10 +1,12 @@
-//! Approximate nearest neighbours: hierarchical navigable small world graphs (Malkov and Yashunin, 2016) with a redo log.
+//! Approximate nearest neighbours: hierarchical navigable small world graphs (Malkov and
+//! Yashunin, 2016) with a redo log.
 //!
-//! A [`HnswSegment`] is one graph. Its writer logs every change, and a reader that replays the log has the same graph without computing a
-//! distance. Nodes are never removed: a node whose entries are gone still connects others, until its segment is rebuilt.
+//! A [`HnswSegment`] is one graph. Its writer logs every change, and a reader that replays the log
+//! has the same graph without computing a distance. Nodes are never removed: a node whose entries
+//! are gone still connects others, until its segment is rebuilt.
 //!
-//! Reading order: `log` (the stored form), `segment` (the graph in memory), `search`, `links`, `insert`, `shared`.
-//! This crate does no I/O.
+//! Reading order: `log` (the stored form), `segment` (the graph in memory), `search`, `links`,
+//! `insert`, `shared`. This crate does no I/O.
 
 mod insert;
 mod links;

@@ -1,7 +1,9 @@
-//! Chooses the links for a batch of new nodes, on all cores. Nothing here changes the graph, so searches go on meanwhile.
+//! Chooses the links for a batch of new nodes, on all cores. Nothing here changes the graph, so
+//! searches go on meanwhile.
 //!
-//! A new node searches the graph as it was before the batch, and is compared with each earlier node of the batch. Then every list that
-//! gains links is pruned on its own. The result does not depend on the number of threads.
+//! A new node searches the graph as it was before the batch, and is compared with each earlier node
+//! of the batch. Then every list that gains links is pruned on its own. The result does not depend
+//! on the number of threads.
 
 use crate::search::SearchCandidate;
 use crate::segment::HnswSegment;
@@ -47,7 +49,8 @@ impl LinkPlanner<'_> {
         SearchCandidate::new(self.segment.shape.distance.rank(from, self.vector(node)), node)
     }
 
-    /// The lists of the new nodes, then those that gain links to them. A list that is in both ends as the later one.
+    /// The lists of the new nodes, then those that gain links to them. A list that is in both ends
+    /// as the later one.
     pub fn plan(&self) -> Vec<LinkList> {
         let own = parallel_map(self.new, 1, |new| self.own_lists(new));
         let mut gained = Vec::new();
@@ -131,7 +134,8 @@ impl LinkPlanner<'_> {
         chosen.into_iter().chain(covered).take(count).collect()
     }
 
-    /// Whether no selected candidate before this one covers it. Candidates are looked at only as far as the answer needs.
+    /// Whether no selected candidate before this one covers it. Candidates are looked at only as
+    /// far as the answer needs.
     fn is_selected(
         &self,
         sorted: &[SearchCandidate],
@@ -148,7 +152,8 @@ impl LinkPlanner<'_> {
         *known[at].insert(is_selected)
     }
 
-    /// A full list loses its longest covered link, or else its longest one; that may be the new one.
+    /// A full list loses its longest covered link, or else its longest one; that may be the new
+    /// one.
     fn add_link(&self, links: &mut Vec<SearchCandidate>, layer: u8, new: SearchCandidate) {
         let count = links.len();
         if count < self.segment.shape.links_on(layer) {

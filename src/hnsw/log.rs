@@ -8,7 +8,8 @@ const PAGE_BYTES: usize = 16 << 10;
 /// One change. Nodes and entries are numbered in the order of their records.
 #[derive(Clone, Copy)]
 pub(crate) enum RedoRecord<'a> {
-    /// A node on the layers up to `level`, without links. The first one with the highest level is where searches start.
+    /// A node on the layers up to `level`, without links. The first one with the highest level is
+    /// where searches start.
     Node { level: u8, vector: &'a [[u8; 4]] },
     /// All links of a new node on one layer.
     Links { node: u32, layer: u8, targets: &'a [[u8; 4]] },

@@ -77,7 +77,8 @@ impl HnswSegment {
         Some(best)
     }
 
-    /// The `ef` nearest eligible nodes of a layer, nearest first. Other nodes are traversed but not returned.
+    /// The `ef` nearest eligible nodes of a layer, nearest first. Other nodes are traversed but not
+    /// returned.
     pub(crate) fn search_layer(
         &self,
         query: &[f32],
@@ -125,7 +126,8 @@ impl HnswSegment {
         })
     }
 
-    /// The ranks and keys of the approximately `ef` nearest entries to a prepared vector, as of the first `pages` log pages.
+    /// The ranks and keys of the approximately `ef` nearest entries to a prepared vector, as of the
+    /// first `pages` log pages.
     pub fn nearest(&self, query: &[f32], ef: usize, pages: u32) -> Vec<(f32, &[u8])> {
         let start = self.descend(query, 0);
         let nodes = self.search_layer(query, start.as_slice(), 0, ef, |node| {

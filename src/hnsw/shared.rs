@@ -1,6 +1,7 @@
 //! Lets the searches of a node use the graphs of its writers, so that it needs no second copy.
 //!
-//! A writer's graph may be ahead of a search's epoch, or hold pages that a recovery has rolled back. Stamps tell whether it has the right ones.
+//! A writer's graph may be ahead of a search's epoch, or hold pages that a recovery has rolled
+//! back. Stamps tell whether it has the right ones.
 
 use crate::HnswParams;
 use crate::segment::HnswSegment;

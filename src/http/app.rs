@@ -1,6 +1,7 @@
 //! State shared by the handlers: the frontend, admission control, deadlines and body limits.
 //!
-//! A request's work runs as a task of the shared runtime and ends when the client goes away; the server's own threads only move bytes.
+//! A request's work runs as a task of the shared runtime and ends when the client goes away; the
+//! server's own threads only move bytes.
 
 use crate::auth::user;
 use crate::failure::HttpError;
@@ -20,7 +21,8 @@ use std::ops::Deref;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Memory charged per byte of a body. It covers the decoded columns, which are larger than short values.
+/// Memory charged per byte of a body. It covers the decoded columns, which are larger than short
+/// values.
 const BODY_FACTOR: usize = 4;
 const CHARGE_STEP: usize = 1 << 20;
 
@@ -89,7 +91,8 @@ impl HttpState {
         Ok(self.frontend.open(options)?)
     }
 
-    /// Runs a request's work on the shared runtime, until the deadline. Dropping the call ends the work.
+    /// Runs a request's work on the shared runtime, until the deadline. Dropping the call ends the
+    /// work.
     pub(crate) async fn work<T, F>(&self, future: F) -> Result<T, HttpError>
     where
         T: Send + 'static,

@@ -1,4 +1,5 @@
-//! Validates the schemas of Arrow streams from clients, because the Arrow reader panics on invalid types.
+//! Validates the schemas of Arrow streams from clients, because the Arrow reader panics on invalid
+//! types.
 
 use arrow::error::ArrowError;
 use arrow_ipc::{

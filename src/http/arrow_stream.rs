@@ -1,4 +1,5 @@
-//! Reads Arrow streams from clients. Every declared length is checked against the input before memory is allocated.
+//! Reads Arrow streams from clients. Every declared length is checked against the input before
+//! memory is allocated.
 
 use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;

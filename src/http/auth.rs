@@ -60,7 +60,8 @@ async fn authenticate(app: &HttpState, request: &ServiceRequest) -> Result<Strin
             })?
         }
     };
-    // The body of `/v1/sql` may name a database, and its session checks that one. Some other routes open no session.
+    // The body of `/v1/sql` may name a database, and its session checks that one. Some other routes
+    // open no session.
     if path.starts_with("/v1/") && path != "/v1/sql" {
         if !exists {
             return Err(Error::user(
@@ -74,7 +75,8 @@ async fn authenticate(app: &HttpState, request: &ServiceRequest) -> Result<Strin
     Ok(user)
 }
 
-/// The owner of the table, if the path is a signed webhook. Its sender authenticates by signature instead of a password.
+/// The owner of the table, if the path is a signed webhook. Its sender authenticates by signature
+/// instead of a password.
 fn signed(app: &HttpState, request: &HttpRequest) -> Option<String> {
     let name = request.path().strip_prefix("/v1/webhooks/")?;
     let table = find(&app.catalog(request), name).ok()?;

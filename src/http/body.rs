@@ -1,6 +1,7 @@
 //! The body of a request as rows of a table, by the rules of [`eddyline_formats::convert`].
 //!
-//! Unlike a source, it refuses a field that no column reads, and it gives only the columns that the body names: the table fills the others.
+//! Unlike a source, it refuses a field that no column reads, and it gives only the columns that the
+//! body names: the table fills the others.
 
 use crate::failure::HttpError;
 use arrow::array::RecordBatch;
@@ -18,7 +19,8 @@ use eddyline_types::{Error, Result, SqlState};
 use serde::Deserialize;
 use std::collections::{BTreeSet, HashMap};
 
-/// UTF-16 grows by at most half as UTF-8. Decompression follows `Content-Encoding` and has its own limit.
+/// UTF-16 grows by at most half as UTF-8. Decompression follows `Content-Encoding` and has its own
+/// limit.
 const MAX_GROWTH: u64 = 2;
 
 /// Rows from a body of some media type.
@@ -56,8 +58,14 @@ pub(crate) fn decode(
             })?)?)
         }
         other => {
-            let error = Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("rows cannot be read as \"{other}\""))
-                .with_hint("Use application/json, application/x-ndjson, text/csv or application/vnd.apache.arrow.stream.");
+            let error = Error::user(
+                SqlState::INVALID_PARAMETER_VALUE,
+                format!("rows cannot be read as \"{other}\""),
+            )
+            .with_hint(
+                "Use application/json, application/x-ndjson, text/csv or \
+                 application/vnd.apache.arrow.stream.",
+            );
             Err(HttpError {
                 status: Some(actix_web::http::StatusCode::UNSUPPORTED_MEDIA_TYPE),
                 ..error.into()
@@ -330,7 +338,8 @@ fn in_row(row: usize, (error, column): RecordError) -> Error {
     error.hint().into_iter().fold(placed, Error::with_hint)
 }
 
-/// Clients send documents as text, and text as documents: a text column takes the JSON of an array or object, and a JSONB column a string that holds one.
+/// Clients send documents as text, and text as documents: a text column takes the JSON of an array
+/// or object, and a JSONB column a string that holds one.
 fn set(row: &mut RowBuilder<'_>, at: usize, value: RawJson<'_>) -> Result<(), RecordError> {
     let column = row.column(at);
     let datum =

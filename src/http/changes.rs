@@ -1,7 +1,9 @@
-//! Change feeds: `GET /v1/views/{name}/changes`, as server-sent events, or as messages of a WebSocket.
+//! Change feeds: `GET /v1/views/{name}/changes`, as server-sent events, or as messages of a
+//! WebSocket.
 //!
-//! Each event is one JSON object with its type in `event`. An event with an ID ends a commit, and a client can resume from that ID after a
-//! disconnect. A commit's changes are serialized once for all subscribers.
+//! Each event is one JSON object with its type in `event`. An event with an ID ends a commit, and a
+//! client can resume from that ID after a disconnect. A commit's changes are serialized once for
+//! all subscribers.
 
 use crate::app::HttpState;
 use crate::failure::HttpError;
@@ -64,7 +66,8 @@ pub(crate) async fn get(
     })
 }
 
-/// Whether a request has the headers of a browser's `EventSource`, or of a client that resumes like one.
+/// Whether a request has the headers of a browser's `EventSource`, or of a client that resumes like
+/// one.
 fn is_event_source(request: &HttpRequest) -> bool {
     let has = |name: HeaderName, value: &str| {
         request.headers().get(name).is_some_and(|given| given == value)
@@ -74,10 +77,12 @@ fn is_event_source(request: &HttpRequest) -> bool {
         && (has(CACHE_CONTROL, "no-cache") || request.headers().contains_key(LAST_EVENT_ID))
 }
 
-/// A stream of one `end` event. `EventSource` reconnects when a stream ends, but never after an error status.
+/// A stream of one `end` event. `EventSource` reconnects when a stream ends, but never after an
+/// error status.
 fn ended_stream(request: &HttpRequest, failure: &HttpError) -> HttpResponse {
     tracing::warn!(error = %failure.error, code = failure.error.sqlstate().0, "a change feed could not be opened");
-    // By the HTML standard, a stream's first event clears the client's position unless it has an ID.
+    // By the HTML standard, a stream's first event clears the client's position unless it has an
+    // ID.
     let position = request.headers().get(LAST_EVENT_ID).and_then(|id| epoch(id.to_str().ok()?));
     stream_response().force_close().body(event("end", position, failure.to_json()))
 }
@@ -178,7 +183,8 @@ fn epoch(text: &str) -> Option<Epoch> {
     text.parse().ok().map(Epoch)
 }
 
-/// Whether a resume position has expired or never existed, for example because it comes from another server.
+/// Whether a resume position has expired or never existed, for example because it comes from
+/// another server.
 fn is_unknown_position(error: &Error) -> bool {
     [SqlState("72000"), SqlState::INVALID_PARAMETER_VALUE].contains(&error.sqlstate())
 }

@@ -1,4 +1,5 @@
-//! `ETag` and 304 responses. The epoch and the catalog version identify the contents of a stored relation.
+//! `ETag` and 304 responses. The epoch and the catalog version identify the contents of a stored
+//! relation.
 
 use crate::app::HttpState;
 use crate::failure::HttpError;

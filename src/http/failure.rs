@@ -1,4 +1,5 @@
-//! Errors as HTTP: a status by SQLSTATE and kind, a JSON body with code, message, detail, hint, position and statement.
+//! Errors as HTTP: a status by SQLSTATE and kind, a JSON body with code, message, detail, hint,
+//! position and statement.
 
 use actix_web::http::StatusCode;
 use actix_web::http::header::WWW_AUTHENTICATE;

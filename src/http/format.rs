@@ -61,8 +61,14 @@ impl ResponseFormat {
                 _ => {}
             }
         }
-        let error = Error::user(SqlState::INVALID_PARAMETER_VALUE, format!("none of the formats in \"Accept: {accept}\" is offered"))
-            .with_hint("Use application/json, application/x-ndjson, text/csv or application/vnd.apache.arrow.stream.");
+        let error = Error::user(
+            SqlState::INVALID_PARAMETER_VALUE,
+            format!("none of the formats in \"Accept: {accept}\" is offered"),
+        )
+        .with_hint(
+            "Use application/json, application/x-ndjson, text/csv or \
+             application/vnd.apache.arrow.stream.",
+        );
         Err(HttpError { status: Some(actix_web::http::StatusCode::NOT_ACCEPTABLE), ..error.into() })
     }
 
@@ -129,7 +135,8 @@ impl AsRef<[u8]> for JsonResponse {
     }
 }
 
-/// Serializes a result as `{"tag","columns","rows","epoch"}`, plus any notices. Fails above `max_bytes`.
+/// Serializes a result as `{"tag","columns","rows","epoch"}`, plus any notices. Fails above
+/// `max_bytes`.
 pub(crate) async fn result_json(
     outcome: StatementOutcome,
     shape: JsonRowLayout,
@@ -160,7 +167,12 @@ pub(crate) async fn result_json(
                 SqlState::LIMIT_EXCEEDED,
                 format!("the result is larger than {max_bytes} bytes of JSON"),
             );
-            return Err(error.with_hint("Use LIMIT, or ask for application/x-ndjson, text/csv or Arrow, which are streamed.").into());
+            return Err(error
+                .with_hint(
+                    "Use LIMIT, or ask for application/x-ndjson, text/csv or Arrow, which are \
+                     streamed.",
+                )
+                .into());
         }
     }
     let out = &mut answer.json;
@@ -210,7 +222,8 @@ pub(crate) fn notices_member(notices: &[Notice]) -> String {
     format!(",\"notices\":{notices}")
 }
 
-/// A message as a header's value. Names of relations may hold any character, so all but printable ASCII is percent-encoded.
+/// A message as a header's value. Names of relations may hold any character, so all but printable
+/// ASCII is percent-encoded.
 fn header_text(message: &str) -> String {
     let is_plain = |byte: u8| (b' '..=b'~').contains(&byte) && byte != b'%';
     message
@@ -223,8 +236,9 @@ fn header_text(message: &str) -> String {
         .collect()
 }
 
-/// Starts a streamed response. The first batch is awaited here, so that an early error sets the status. A later error adds a final
-/// `{"error":..}` line in NDJSON and aborts the connection in CSV and Arrow. The session lives as long as the stream.
+/// Starts a streamed response. The first batch is awaited here, so that an early error sets the
+/// status. A later error adds a final `{"error":..}` line in NDJSON and aborts the connection in
+/// CSV and Arrow. The session lives as long as the stream.
 pub(crate) async fn stream(
     format: ResponseFormat,
     outcome: StatementOutcome,

@@ -16,7 +16,8 @@ use serde_json::json;
 /// Decoding a larger body would hold up other sessions.
 const LARGE_BODY_BYTES: usize = 1 << 20;
 
-/// Takes a JSON object or an array of them, NDJSON, CSV with a header, or an Arrow stream, by `Content-Type`.
+/// Takes a JSON object or an array of them, NDJSON, CSV with a header, or an Arrow stream, by
+/// `Content-Type`.
 #[utoipa::path(post, path = "/v1/tables/{name}/rows", operation_id = "insertRows", summary = "Insert rows atomically and wait until they are durable", description = "", params(("Idempotency-Key" = Option<String>, Header, description = "A retry with the same key within 24 hours succeeds without inserting again")),
     request_body(content((JsonRowsBody = "application/json", example = json!([{"id": 1, "shop": "north"}])), (String = "application/x-ndjson"), (String = "text/csv"), (String = "application/vnd.apache.arrow.stream"))),
     responses((status = 200, description = "The rows are durable", body = Inserted)))]

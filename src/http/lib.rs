@@ -1,9 +1,11 @@
-//! HTTP: SQL, DDL resources, rows, ingestion, status, metrics, health and the console, as docs/rest.md describes them.
+//! HTTP: SQL, DDL resources, rows, ingestion, status, metrics, health and the console, as
+//! docs/rest.md describes them.
 //!
-//! Reading order: [`server`] (threads, limits, start and stop), `app` (admission, deadlines), `routes`, `failure` (error responses),
-//! `format` (row responses), `sql`, `resources`, `rows`, `changes` (feeds), `ingest`, `body` and `arrow_stream` (request decoding),
-//! `upload`, `tickets`, `etag`, `openapi`, `status`, `console`.
-//! Requests reach the engines through a session, as on the PostgreSQL protocol. Only this crate depends on actix-web.
+//! Reading order: [`server`] (threads, limits, start and stop), `app` (admission, deadlines),
+//! `routes`, `failure` (error responses), `format` (row responses), `sql`, `resources`, `rows`,
+//! `changes` (feeds), `ingest`, `body` and `arrow_stream` (request decoding), `upload`, `tickets`,
+//! `etag`, `openapi`, `status`, `console`. Requests reach the engines through a session, as on the
+//! PostgreSQL protocol. Only this crate depends on actix-web.
 
 // Proving `Send` for a handler that awaits a statement goes deeper than the default.
 #![recursion_limit = "256"]

@@ -1,7 +1,7 @@
 //! `GET /openapi.json`: the OpenAPI document, generated from the handlers' annotations.
 //!
-//! A path such as `/v1/{views|tables}/{name}/rows` expands to one path per alternative. `*` in its operation ID becomes the resource kind:
-//! `getViewRows`, `getTableRows`.
+//! A path such as `/v1/{views|tables}/{name}/rows` expands to one path per alternative. `*` in its
+//! operation ID becomes the resource kind: `getViewRows`, `getTableRows`.
 
 use crate::{
     changes, deploy, ingest, prometheus, resources, rows, sql, status, tickets, upload, webhooks,

@@ -1,7 +1,8 @@
 //! Protection against cross-site requests and DNS rebinding.
 //!
-//! A foreign page can send requests from its visitor's machine, embed the responses, or point its own domain at this server to appear
-//! same-origin. So the origin that a browser reports is checked, and public host names are rejected unless they are configured.
+//! A foreign page can send requests from its visitor's machine, embed the responses, or point its
+//! own domain at this server to appear same-origin. So the origin that a browser reports is
+//! checked, and public host names are rejected unless they are configured.
 
 use crate::app::HttpState;
 use crate::failure::HttpError;
@@ -18,7 +19,8 @@ use actix_web::{HttpResponse, ResponseError, web};
 use eddyline_types::{Error, SqlState};
 use std::net::IpAddr;
 
-/// Exempt from the host check: monitors may use any host name, and these paths return no table data.
+/// Exempt from the host check: monitors may use any host name, and these paths return no table
+/// data.
 pub(crate) const MONITORING_PATHS: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
 
 /// Rejects cross-site requests.
@@ -61,7 +63,8 @@ const CORS_HEADERS: [(HeaderName, &str); 5] = [
     (ACCESS_CONTROL_ALLOW_METHODS, "GET, HEAD, POST, PUT, PATCH, DELETE"),
     (
         ACCESS_CONTROL_ALLOW_HEADERS,
-        "authorization, content-type, accept, idempotency-key, if-none-match, last-event-id, prefer",
+        "authorization, content-type, accept, idempotency-key, if-none-match, last-event-id, \
+         prefer",
     ),
     (
         ACCESS_CONTROL_EXPOSE_HEADERS,
@@ -118,7 +121,8 @@ fn check(request: &ServiceRequest, hosts: &[String], is_known_site: bool) -> Res
     Ok(())
 }
 
-/// Whether a host is safe from DNS rebinding, such as a configured name, an IP address or a local name without a dot.
+/// Whether a host is safe from DNS rebinding, such as a configured name, an IP address or a local
+/// name without a dot.
 fn is_allowed_host(host: &str, hosts: &[String]) -> bool {
     let name = without_port(host);
     let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();

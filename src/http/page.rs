@@ -1,7 +1,7 @@
 //! Filtering, ordering and keyset pagination of a relation's rows.
 //!
-//! A page token holds the sort key of the last row, so concurrent inserts and deletes do not shift pages. If the sort key is not unique,
-//! the token also counts the returned rows with that key.
+//! A page token holds the sort key of the last row, so concurrent inserts and deletes do not shift
+//! pages. If the sort key is not unique, the token also counts the returned rows with that key.
 
 use crate::failure::HttpError;
 use crate::format::JsonRowLayout;
@@ -172,7 +172,8 @@ impl PageRequest {
                 "not_null" => format!("{quoted} IS NOT NULL"),
                 _ => {
                     return Err(HttpError::bad_request(format!(
-                        "parameter \"{name}\" must be one of null, not_null, true, false: \"{value}\""
+                        "parameter \"{name}\" must be one of null, not_null, true, false: \
+                         \"{value}\""
                     )));
                 }
             },
@@ -215,7 +216,8 @@ impl PageRequest {
         format!("${}", self.parameters.len())
     }
 
-    /// The query and its parameters. It gives one row more than the page has, to see whether there are more.
+    /// The query and its parameters. It gives one row more than the page has, to see whether there
+    /// are more.
     pub(crate) fn statement(&self, name: &RelationName) -> (String, Vec<Option<String>>) {
         let (mut conditions, mut parameters) = (self.filters.clone(), self.parameters.clone());
         let place = self.after.as_ref().filter(|place| !place.values.is_empty());
@@ -258,7 +260,8 @@ impl PageRequest {
         )
     }
 
-    /// The predicate for rows after a token, including ties if the sort key is not unique. NULL sorts last, as in PostgreSQL.
+    /// The predicate for rows after a token, including ties if the sort key is not unique. NULL
+    /// sorts last, as in PostgreSQL.
     fn behind(&self, place: &PageToken, parameters: &mut Vec<Option<String>>) -> String {
         let mut same: Vec<String> = vec![];
         let mut ways: Vec<String> = vec![];
@@ -333,7 +336,8 @@ impl PageRequest {
         })
     }
 
-    /// Trims a result to the page. Call the returned function after reading the rows to get the next page.
+    /// Trims a result to the page. Call the returned function after reading the rows to get the
+    /// next page.
     pub(crate) fn take(
         &self,
         outcome: StatementOutcome,
@@ -369,7 +373,8 @@ pub(crate) enum NextPage {
     At(PageToken),
 }
 
-/// The sort key, and whether it is unique: the requested columns, then the primary key or else all sortable columns.
+/// The sort key, and whether it is unique: the requested columns, then the primary key or else all
+/// sortable columns.
 fn order(relation: &Relation, asked: &[String]) -> (Vec<PageSortKey>, bool) {
     let mut all: Vec<PageSortKey> = vec![];
     let mut add = |column: &str, descending| {

@@ -1,4 +1,5 @@
-//! The `Prefer` header (RFC 7240). Honored preferences are listed in `Preference-Applied`; unknown ones are ignored.
+//! The `Prefer` header (RFC 7240). Honored preferences are listed in `Preference-Applied`; unknown
+//! ones are ignored.
 
 use actix_web::http::header::{HeaderName, HeaderValue};
 use actix_web::{HttpRequest, HttpResponse};

@@ -35,8 +35,8 @@ pub(crate) async fn metrics(app: web::Data<HttpState>) -> HttpResponse {
     HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(text)
 }
 
-/// Adds a `name` label to each job's metrics, because Prometheus has its own `job` label and IDs are hard to read.
-/// Omits the series of dropped jobs and empty store levels.
+/// Adds a `name` label to each job's metrics, because Prometheus has its own `job` label and IDs
+/// are hard to read. Omits the series of dropped jobs and empty store levels.
 fn with_names(text: &str, names: &HashMap<String, String>) -> String {
     let is_empty_level = |line: &str| {
         line.ends_with("\"} 0\n") && line.contains("{level=\"") && !line.contains("{level=\"0\"")

@@ -137,7 +137,8 @@ impl RelationName {
     }
 }
 
-/// The text of a JSON value as a parameter or a column's value; `None` for null. Nested values are given as JSON text.
+/// The text of a JSON value as a parameter or a column's value; `None` for null. Nested values are
+/// given as JSON text.
 pub(crate) fn scalar_text(value: &Value) -> Option<String> {
     match value {
         Value::Null => None,

@@ -86,9 +86,14 @@ impl Creation {
         if unwanted
             || family != ResourceKind::Indexes && (self.key.is_some() || self.options.unique)
         {
-            return Err(HttpError::bad_request(format!("the body has fields that {} does not have", family.with_article())).with_hint(
-                "Views have name, query, with, options; indexes name, from, key; subscriptions name, from, with; \
-                 sinks name, query or from, with; tables and sources name, columns, primary_key, with.",
+            return Err(HttpError::bad_request(format!(
+                "the body has fields that {} does not have",
+                family.with_article()
+            ))
+            .with_hint(
+                "Views have name, query, with, options; indexes name, from, key; subscriptions \
+                 name, from, with; sinks name, query or from, with; tables and sources name, \
+                 columns, primary_key, with.",
             ));
         }
         let kind = match (family, self.options.materialized) {
@@ -297,13 +302,15 @@ mod tests {
             "primary_key": ["id"]});
         assert_eq!(
             sql(ResourceKind::Tables, table).unwrap(),
-            "CREATE TABLE \"public\".\"t\" (\"id\" bigint NOT NULL, \"x y\" numeric(10,2), PRIMARY KEY (\"id\"))"
+            "CREATE TABLE \"public\".\"t\" (\"id\" bigint NOT NULL, \"x y\" numeric(10,2), \
+             PRIMARY KEY (\"id\"))"
         );
         let source = json!({"name": "s", "columns": [{"name": "id", "type": "int"}], "with": {"connector": "datagen", "fields.id.max": 5},
             "format": "plain", "encode": "json"});
         assert_eq!(
             sql(ResourceKind::Sources, source).unwrap(),
-            "CREATE SOURCE \"public\".\"s\" (\"id\" int) WITH (connector = 'datagen', fields.id.max = '5') FORMAT PLAIN ENCODE JSON"
+            "CREATE SOURCE \"public\".\"s\" (\"id\" int) WITH (connector = 'datagen', \
+             fields.id.max = '5') FORMAT PLAIN ENCODE JSON"
         );
         assert_eq!(
             sql(

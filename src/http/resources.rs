@@ -1,6 +1,7 @@
 //! DDL as resources: list, describe, create, replace, alter and drop relations.
 //!
-//! A creation becomes one SQL statement, so whatever SQL refuses is refused here with the same code, message and hint.
+//! A creation becomes one SQL statement, so whatever SQL refuses is refused here with the same
+//! code, message and hint.
 
 use crate::app::HttpState;
 use crate::auth::user;
@@ -453,7 +454,8 @@ pub(crate) async fn create(
     Ok(response)
 }
 
-/// Runs a generated statement. Error positions are made relative to the user's query, which starts at character `begins`.
+/// Runs a generated statement. Error positions are made relative to the user's query, which starts
+/// at character `begins`.
 async fn execute(
     app: &HttpState,
     request: &HttpRequest,

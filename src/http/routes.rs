@@ -127,7 +127,8 @@ pub(crate) async fn unknown(request: HttpRequest) -> Result<HttpResponse, HttpEr
     Err(HttpError::not_found(format!("there is nothing at {}; see /openapi.json", request.path())))
 }
 
-/// Fixes response framing: no body for HEAD, no chunked encoding for HTTP/1.0, and `Vary` for compression.
+/// Fixes response framing: no body for HEAD, no chunked encoding for HTTP/1.0, and `Vary` for
+/// compression.
 pub(crate) async fn frame(
     request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,

@@ -37,7 +37,8 @@ pub(crate) fn find(catalog: &Catalog, name: &str) -> Result<Arc<Relation>, HttpE
     })
 }
 
-/// `GET /v1/views/{name}/rows?col=value&n[gt]=5&order=-n&columns=a,b&limit=10`; `after` selects the next page.
+/// `GET /v1/views/{name}/rows?col=value&n[gt]=5&order=-n&columns=a,b&limit=10`; `after` selects the
+/// next page.
 #[utoipa::path(get, path = "/v1/{views|tables}/{name}/rows", operation_id = "get*Rows", summary = "Get rows of a *; other parameters are filters", description = "", params(
     ("columns" = Option<String>, Query, description = "Comma-separated columns to return; default: all"),
     ("order" = Option<String>, Query, description = "Comma-separated sort columns; -name sorts descending"),
@@ -134,7 +135,8 @@ pub(crate) struct LookupRequest {
     columns: Option<Vec<String>>,
 }
 
-/// `POST /v1/views/{name}/lookup`: the row of each key in the order asked, `null` for a missing one, all at one epoch.
+/// `POST /v1/views/{name}/lookup`: the row of each key in the order asked, `null` for a missing
+/// one, all at one epoch.
 #[utoipa::path(post, path = "/v1/{views|tables}/{name}/lookup", operation_id = "find*Rows", summary = "Look up rows of a * by key, in request order, with null for a missing key", description = "", request_body = LookupRequest, responses((status = 200, description = "The rows, read at one epoch", body = StatementResult)))]
 pub(crate) async fn lookup(
     request: HttpRequest,
@@ -387,7 +389,8 @@ impl LookupQuery {
         })
     }
 
-    /// A query with one list of values per key column. For a composite key it returns a superset, which is filtered afterwards.
+    /// A query with one list of values per key column. For a composite key it returns a superset,
+    /// which is filtered afterwards.
     fn sql(&self, name: &RelationName, columns: Option<&[String]>) -> String {
         let mut next = 0;
         let conditions: Vec<String> = self
@@ -497,7 +500,8 @@ pub(crate) mod tests {
         let lookup = LookupQuery::new(&relation(), &asked).unwrap();
         assert_eq!(lookup.keys[0], [b"1".to_vec(), b"x".to_vec()]);
         assert_eq!(lookup.parameters, [Some("1".into()), Some("2".into()), Some("x".into())]);
-        let wanted = "SELECT \"a\" AS \"key 0\", \"b\" AS \"key 1\", \"n\" FROM \"public\".\"v\" WHERE \"a\" IN ($1, $2) AND \"b\" IN ($3)";
+        let wanted = "SELECT \"a\" AS \"key 0\", \"b\" AS \"key 1\", \"n\" FROM \"public\".\"v\" \
+                      WHERE \"a\" IN ($1, $2) AND \"b\" IN ($3)";
         assert_eq!(lookup.sql(&RelationName::parse("v"), asked.columns.as_deref()), wanted);
         let short = LookupRequest { keys: vec![vec![json!(1)]], columns: None };
         assert!(

@@ -18,7 +18,8 @@ const STOP_SECONDS: u64 = 5;
 /// Limits and allowed hosts of the HTTP server.
 #[derive(Clone, Debug)]
 pub struct HttpServerOptions {
-    /// Maximum concurrent requests. Further ones wait for `admission_wait` and then fail with 53300.
+    /// Maximum concurrent requests. Further ones wait for `admission_wait` and then fail
+    /// with 53300.
     pub max_requests: usize,
     /// How long a request waits for admission.
     pub admission_wait: Duration,
@@ -58,7 +59,8 @@ pub struct RestServer {
     ended: oneshot::Receiver<()>,
 }
 
-/// Starts a server with the usual limits. `hosts` and `origins`: see [`HttpServerOptions`]. Errors name the address.
+/// Starts a server with the usual limits. `hosts` and `origins`: see [`HttpServerOptions`]. Errors
+/// name the address.
 pub async fn serve(
     address: SocketAddr,
     frontend: Frontend,

@@ -14,7 +14,8 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use utoipa::ToSchema;
 
-/// Warnings of earlier statements that a streamed response repeats. Clients limit the size of headers.
+/// Warnings of earlier statements that a streamed response repeats. Clients limit the size of
+/// headers.
 const MAX_EARLIER_WARNINGS: usize = 8;
 
 /// Statements to run, with their parameters and settings.
@@ -39,7 +40,8 @@ struct Results {
     results: Vec<StatementResult>,
 }
 
-/// Runs the statements in order and stops at the first error. Earlier statements are not rolled back.
+/// Runs the statements in order and stops at the first error. Earlier statements are not rolled
+/// back.
 #[utoipa::path(post, path = "/v1/sql", operation_id = "runSql", summary = "Run statements", description = "", request_body(content((SqlRequest = "application/json"), (String = "text/plain"))), responses((status = 200, description = "A result for each statement; in the streamed formats the rows of the last one", content((Results = "application/json"), (String = "application/x-ndjson"), (String = "text/csv"), (String = "application/vnd.apache.arrow.stream")))))]
 pub(crate) async fn post(
     request: HttpRequest,

@@ -18,7 +18,8 @@ pub(crate) async fn healthz() -> HttpResponse {
     HttpResponse::Ok().json(json!({ "status": "ok" }))
 }
 
-/// `GET /readyz`: statements can be run, and every job that should run does; if not, 503 and the reason.
+/// `GET /readyz`: statements can be run, and every job that should run does; if not, 503 and the
+/// reason.
 #[utoipa::path(get, path = "/readyz", operation_id = "isReady", summary = "Check readiness: statements are accepted and all jobs are running", description = "", responses((status = 200, description = "Ready", body = Object), (status = 503, description = "Not ready", body = Object)))]
 pub(crate) async fn readyz(request: HttpRequest, app: web::Data<HttpState>) -> HttpResponse {
     let (catalog, frontiers) = (app.catalog(&request), app.frontend.frontiers());
@@ -36,7 +37,8 @@ pub(crate) async fn readyz(request: HttpRequest, app: web::Data<HttpState>) -> H
             JobStatus::Running | JobStatus::Creating => {}
         }
     }
-    // Opening a session is what a client would do next; it fails while the server is shutting down or full.
+    // Opening a session is what a client would do next; it fails while the server is shutting down
+    // or full.
     let reason = match app.session(&request, None, vec![]) {
         Err(failure) => Some(failure.to_string()),
         Ok(_) if waiting.is_empty() => None,

@@ -73,7 +73,8 @@ pub(crate) async fn post(
     }))
 }
 
-/// The user of a request for a change feed that has a ticket. A bad one gets 403: on 401 a browser would ask for a password.
+/// The user of a request for a change feed that has a ticket. A bad one gets 403: on 401 a browser
+/// would ask for a password.
 pub(crate) fn holder(app: &HttpState, request: &HttpRequest) -> Option<Result<String, HttpError>> {
     let ticket = request.query_string().split('&').find_map(|pair| pair.strip_prefix("ticket="))?;
     let name = FEED_ROUTES.iter().find_map(|route| {

@@ -1,4 +1,5 @@
-//! Reads and writes files by the absolute locations in a table's metadata. Each location is authorized, because others write that metadata.
+//! Reads and writes files by the absolute locations in a table's metadata. Each location is
+//! authorized, because others write that metadata.
 
 use crate::catalog::TableSettings;
 use crate::catalog::rest::RestCatalog;

@@ -1,7 +1,8 @@
 //! Finds rows in data files by a 128-bit hash of their key.
 //!
-//! It is a size-tiered LSM of temporary files, and can always be rebuilt from the table. Nothing is deleted from it: the caller knows which
-//! rows are live, and merges drop the others. Memory holds a Bloom filter and a sparse index of each run.
+//! It is a size-tiered LSM of temporary files, and can always be rebuilt from the table. Nothing is
+//! deleted from it: the caller knows which rows are live, and merges drop the others. Memory holds
+//! a Bloom filter and a sparse index of each run.
 
 use arrow::array::{Array, ArrayRef};
 use arrow::row::{RowConverter, SortField};
@@ -204,7 +205,8 @@ impl RowKeyIndex {
         })
     }
 
-    /// Reports every entry, live or not, of some keys, with the key's position. The keys are sorted and distinct.
+    /// Reports every entry, live or not, of some keys, with the key's position. The keys are sorted
+    /// and distinct.
     pub fn find(&self, keys: &[KeyDigest], found: &mut dyn FnMut(usize, RowAddress)) -> Result<()> {
         for run in &self.runs {
             let mut cursor = RunCursor::new(run);

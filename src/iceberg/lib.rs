@@ -1,7 +1,9 @@
-//! Apache Iceberg tables, as its specification defines them: formats 1 to 3 are read, 2 and 3 are written.
+//! Apache Iceberg tables, as its specification defines them: formats 1 to 3 are read, 2 and 3 are
+//! written.
 //!
-//! Reading order: `format` (metadata files, without I/O), `catalog` and `io` (where they are), `table` (the handle), `read` (scans and
-//! changes), `write` (the committer and maintenance). `key_index` finds rows by key for both.
+//! Reading order: `format` (metadata files, without I/O), `catalog` and `io` (where they are),
+//! `table` (the handle), `read` (scans and changes), `write` (the committer and maintenance).
+//! `key_index` finds rows by key for both.
 
 mod catalog;
 mod format;

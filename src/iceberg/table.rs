@@ -35,7 +35,8 @@ fn is_same_folder(a: &str, b: &str) -> bool {
 }
 
 impl IcebergTable {
-    /// A missing table is created if it has a declaration, and an error with SQLSTATE 42P01 otherwise.
+    /// A missing table is created if it has a declaration, and an error with SQLSTATE 42P01
+    /// otherwise.
     pub fn open(
         settings: TableSettings,
         declared: Option<&TableDeclaration>,
@@ -99,7 +100,8 @@ impl IcebergTable {
         })
     }
 
-    /// Applies updates unless the table has changed. After a `Conflict` or `Unavailable` they may have been applied all the same.
+    /// Applies updates unless the table has changed. After a `Conflict` or `Unavailable` they may
+    /// have been applied all the same.
     pub(crate) async fn commit(&mut self, updates: &[Value]) -> Result<()> {
         match &self.entry {
             CatalogEntry::Rest(catalog) => {
@@ -167,7 +169,8 @@ impl IcebergTable {
         format!("{}-{}", &hash[..8], &hash[8..12])
     }
 
-    /// A new location. Some table buckets accept only the names that the reference implementation gives.
+    /// A new location. Some table buckets accept only the names that the reference implementation
+    /// gives.
     pub(crate) fn new_location(&self, kind: &str, prefix: &str, suffix: &str) -> String {
         let mark = self.file_mark();
         format!("{}/{prefix}{mark}{}{suffix}", self.folder(kind), &crate::new_uuid()[mark.len()..])

@@ -53,7 +53,8 @@ impl LeaseHolder {
         let granted = self.meta.lease_compactor(self.node, known).await?;
         if granted != known {
             self.lease.store(0, Ordering::Release);
-            // A commit under an earlier lease may be on its way through the log. The next compaction must be planned on its result.
+            // A commit under an earlier lease may be on its way through the log. The next
+            // compaction must be planned on its result.
             self.meta.settle().await?;
             self.lease.store(granted, Ordering::Release);
         }

@@ -1,4 +1,5 @@
-//! Passes what ALTER .. SET, PAUSE, RESUME and ALTER SECRET change to running connectors, and lets the statement wait for that.
+//! Passes what ALTER .. SET, PAUSE, RESUME and ALTER SECRET change to running connectors, and lets
+//! the statement wait for that.
 
 use super::services::{PeerPool, WAIT_FOR_OPTIONS};
 use super::system::UNREACHABLE_AFTER_MS;

@@ -22,8 +22,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// A source transaction is applied in one epoch only up to the memory limit divided by this. Each operator holds the old
-/// and the new rows until the barrier, and the store their copies until the checkpoint.
+/// A source transaction is applied in one epoch only up to the memory limit divided by this. Each
+/// operator holds the old and the new rows until the barrier, and the store their copies until the
+/// checkpoint.
 const TRANSACTION_SHARE: u64 = 64;
 /// The files that sinks are writing get the memory limit divided by this.
 const FILE_BUFFER_SHARE: u64 = 8;
@@ -205,7 +206,8 @@ pub(super) fn open_endpoint(vault: &Arc<SecretVault>, meta: &MetaHandle) -> Open
     })
 }
 
-/// Shares the frontend with the worker's sinks. The frontend holds the worker, so dropping the guard breaks the reference cycle.
+/// Shares the frontend with the worker's sinks. The frontend holds the worker, so dropping the
+/// guard breaks the reference cycle.
 pub(super) struct FrontendGuard(watch::Sender<Option<Frontend>>);
 
 impl FrontendGuard {

@@ -1,7 +1,8 @@
 //! The one assembly of the engines, for a standalone server and for every role of a cluster.
 //!
-//! Start: meta (it knows the committed version), the store over that version, the worker, compaction, sessions. It has no listeners, and
-//! reaches the object store and other nodes through what it is given, so a simulation runs many on one thread.
+//! Start: meta (it knows the committed version), the store over that version, the worker,
+//! compaction, sessions. It has no listeners, and reaches the object store and other nodes through
+//! what it is given, so a simulation runs many on one thread.
 
 use super::backups::ContinuousBackup;
 use super::compactor::LeaseHolder;
@@ -129,7 +130,8 @@ impl CoreBuilder<'_> {
         }));
         self.background("ownership", Box::pin(self.base.ownership.clone().watch()));
         if !self.base.ownership.is_held() {
-            // The data directory may yet turn out to be an old copy, so its log alone must acknowledge nothing.
+            // The data directory may yet turn out to be an old copy, so its log alone must
+            // acknowledge nothing.
             store.suspend_logging(true);
             let (store, ownership) = (store.clone(), self.base.ownership.clone());
             self.background(
@@ -348,7 +350,8 @@ fn store_config(config: &Config) -> StoreConfig {
     let eighth = (config.memory_limit_bytes / 8) as usize;
     let has_shards =
         config.cluster.as_ref().is_none_or(|cluster| cluster.roles.contains(&NodeRole::Compute));
-    // A subcompaction holds up to four output files: one being built, one queued and two being uploaded.
+    // A subcompaction holds up to four output files: one being built, one queued and two being
+    // uploaded.
     let (cores, output_bytes) = if has_shards {
         (config.parallelism / 2, eighth / 2)
     } else {
@@ -450,7 +453,8 @@ impl Core {
         })
     }
 
-    /// Returns when the process must exit: its meta log cannot be written, or another server has taken over the object store.
+    /// Returns when the process must exit: its meta log cannot be written, or another server has
+    /// taken over the object store.
     pub async fn halted(&self) -> Error {
         tokio::select! {
             error = self.meta.wait_halted() => error,
@@ -496,7 +500,8 @@ impl Core {
                 )
             {
                 tracing::warn!(
-                    "could not take a last backup; the newest commits are only in the data directory"
+                    "could not take a last backup; the newest commits are only in the data \
+                     directory"
                 );
             }
         }

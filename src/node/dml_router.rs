@@ -27,7 +27,8 @@ use tokio::time::Instant;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before a table's location is looked up again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// A frozen node accepts connections and never answers. Meta has soon moved its tables, so their location is looked up again.
+/// A frozen node accepts connections and never answers. Meta has soon moved its tables, so their
+/// location is looked up again.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest wait for the epoch of a statement; the session gives up earlier.
 const WRITE_WAIT: Duration = Duration::from_secs(300);
@@ -43,7 +44,8 @@ struct DmlRouterInner {
     meta: MetaHandle,
     store: Store,
     nodes: Arc<PeerPool>,
-    /// Cached table locations, each with the number of the leader that gave it. A new leader places all tables again.
+    /// Cached table locations, each with the number of the leader that gave it. A new leader places
+    /// all tables again.
     known: Mutex<BTreeMap<JobId, (NodeId, u64)>>,
     /// The last lock set number.
     last: AtomicU64,
@@ -247,7 +249,8 @@ impl RemoteLockClient {
         changes: &[u8],
         others: Vec<u64>,
     ) -> Result<WriteReceipt> {
-        // A node that has lost the table may be about to stop, and a write to it would have an unknown outcome.
+        // A node that has lost the table may be about to stop, and a write to it would have an
+        // unknown outcome.
         let inner = &self.queues.inner;
         if self.stream.is_some() && inner.find(job).await? != self.node {
             inner.known.lock().remove(&job);

@@ -1,7 +1,8 @@
 //! A node's identity: its node and cluster IDs, stored in the data directory.
 //!
-//! The first meta node bootstraps the cluster if its data directory is empty and the object store has no owner. All others join; a node that
-//! lost its disk joins as a new one. Bootstrapping marks the store, so a new cluster never starts over the files of another.
+//! The first meta node bootstraps the cluster if its data directory is empty and the object store
+//! has no owner. All others join; a node that lost its disk joins as a new one. Bootstrapping marks
+//! the store, so a new cluster never starts over the files of another.
 
 use super::outage::wait_for_store;
 use super::ownership::{mark, marks, take_over};
@@ -93,7 +94,8 @@ impl NodeIdentity {
                 stored.restores.is_some() || (marked.is_empty() && node == NodeId(1));
             if !is_bootstrapping && marked != [cluster] {
                 bail!(
-                    "the object store does not belong to cluster {}, which owns this data directory",
+                    "the object store does not belong to cluster {}, which owns this data \
+                     directory",
                     stored.cluster
                 );
             }
@@ -125,7 +127,8 @@ impl NodeIdentity {
                     .is_ok()
             {
                 bail!(
-                    "the cluster is running: start this node without --restore to rejoin it, or stop the other meta nodes to restore"
+                    "the cluster is running: start this node without --restore to rejoin it, or \
+                     stop the other meta nodes to restore"
                 );
             }
         }
@@ -153,22 +156,20 @@ impl NodeIdentity {
     ) -> Result<(u64, NodeId)> {
         let deadline = clock::now() + wait;
         loop {
-            let cluster = match wait_for_store(|| marks(objects))
-                .await
-                .map_err(super::plain)?
-                .as_slice()
-            {
-                [cluster] => *cluster,
-                // A restore adds its mark before it removes the old one.
-                _ if clock::now() < deadline => {
-                    clock::sleep(POLL_INTERVAL).await;
-                    continue;
-                }
-                [] => bail!(
-                    "no cluster was created in this object store within {wait:?}: start the first --meta node with the same --store-url"
-                ),
-                _ => bail!("the object store is marked by several clusters; it cannot be used"),
-            };
+            let cluster =
+                match wait_for_store(|| marks(objects)).await.map_err(super::plain)?.as_slice() {
+                    [cluster] => *cluster,
+                    // A restore adds its mark before it removes the old one.
+                    _ if clock::now() < deadline => {
+                        clock::sleep(POLL_INTERVAL).await;
+                        continue;
+                    }
+                    [] => bail!(
+                        "no cluster was created in this object store within {wait:?}: start the \
+                         first --meta node with the same --store-url"
+                    ),
+                    _ => bail!("the object store is marked by several clusters; it cannot be used"),
+                };
             let leader = leader_of(cluster, config, transport);
             let left = deadline.saturating_duration_since(clock::now()).max(POLL_INTERVAL);
             let restored = async {

@@ -1,7 +1,9 @@
-//! Serves row locks to sessions on any node. A table's locks live on the node that receives its writes.
+//! Serves row locks to sessions on any node. A table's locks live on the node that receives its
+//! writes.
 //!
-//! Each lock guard of a session is one RPC stream, so its locks are released soon after the session is lost. Writes use the same stream,
-//! so nothing is written under released locks. After a write, the locks are held until it commits, even if the session ends.
+//! Each lock guard of a session is one RPC stream, so its locks are released soon after the session
+//! is lost. Writes use the same stream, so nothing is written under released locks. After a write,
+//! the locks are held until it commits, even if the session ends.
 
 use super::services::WRONG_NODE;
 use arrow::array::BinaryArray;
@@ -69,7 +71,8 @@ pub enum RemoteLockRequest {
     },
     /// See [`LockTarget::Load`]. Answered by [`RemoteLockResponse`]. Needs codec version 17.
     LockLoad { table: ObjectId, rows: Vec<u64>, waits: bool },
-    /// Answered by a [`RemoteLockResponse`] that is locked unless one of the rows was written since. Needs codec version 17.
+    /// Answered by a [`RemoteLockResponse`] that is locked unless one of the rows was written
+    /// since. Needs codec version 17.
     CheckVersions { table: ObjectId, rows: Vec<u64>, since: (u64, Epoch) },
     /// See [`LockTarget::SharedRows`]. Answered by [`RemoteLockResponse`]. Needs codec version 17.
     LockShared { table: ObjectId, keys: Vec<Vec<u8>>, waits: bool },
@@ -85,7 +88,8 @@ pub struct RemoteLockResponse {
 
 /// The locks were lost, and nothing was written.
 pub fn locks_lost() -> Error {
-    let message = "could not serialize access: row locks were lost because their node failed or the table moved";
+    let message = "could not serialize access: row locks were lost because their node failed or \
+                   the table moved";
     Error::new(ErrorKind::Unavailable, SqlState::SERIALIZATION_FAILURE, message)
         .with_hint("Run the transaction again.")
 }
@@ -120,7 +124,8 @@ impl LockService {
         })
     }
 
-    /// Serves the locks of one statement, or of a part of a transaction, until the session ends them.
+    /// Serves the locks of one statement, or of a part of a transaction, until the session ends
+    /// them.
     pub async fn serve(self: &Arc<Self>, opening: &[u8], stream: &mut RpcStream) -> Result<()> {
         let LockStreamHeader { owner, number } = codec::decode(opening)?;
         let slot: LockSlot = Arc::new(Mutex::new(LockSet {
@@ -212,7 +217,8 @@ impl LockService {
             if !is_locked && waits {
                 tokio::select! {
                     locked = held.lock(table, target) => drop(locked?),
-                    // A waiting session sends nothing, so any event here means that it has cancelled.
+                    // A waiting session sends nothing, so any event here means that it has
+                    // cancelled.
                     _ = receiving.next_long() => return Ok(()),
                 }
                 is_locked = true;
@@ -224,7 +230,8 @@ impl LockService {
         Ok(())
     }
 
-    /// Waits until a write is rolled back or this node has its commit. Returns whether it may have committed.
+    /// Waits until a write is rolled back or this node has its commit. Returns whether it may have
+    /// committed.
     async fn settle(&self, job: JobId, generation: u64, epoch: Epoch) -> bool {
         loop {
             let Err(error) = self.meta.wait_committed(job, generation, epoch, COMMIT_WAIT).await

@@ -1,17 +1,20 @@
 //! Keeps the process near its memory limit by adjusting the budget of operator state.
 //!
-//! Caches and buffers have fixed shares. Memory of queries, connections and the allocator is measured only through the resident set size.
+//! Caches and buffers have fixed shares. Memory of queries, connections and the allocator is
+//! measured only through the resident set size.
 
 use eddyline_actors::StreamWorker;
 use eddyline_env::clock;
 use eddyline_store::Store;
 use std::time::Duration;
 
-/// Between two checkpoints, all backfills together read the memory limit divided by this. Operators hold several copies of a row.
+/// Between two checkpoints, all backfills together read the memory limit divided by this. Operators
+/// hold several copies of a row.
 pub(super) const BACKFILL_SHARE: u64 = 32;
 /// The same near the limit.
 const SCARCE_BACKFILL_SHARE: u64 = 128;
-/// Backfills keep uploads and compactions busy, so they need further headroom: a sixth of the limit, up to this.
+/// Backfills keep uploads and compactions busy, so they need further headroom: a sixth of the
+/// limit, up to this.
 const MAX_BACKFILL_HEADROOM: u64 = 256 << 20;
 
 /// Interval between budget adjustments.
@@ -20,7 +23,8 @@ const TICK: Duration = Duration::from_millis(500);
 const BURST_SAMPLES: u32 = 10;
 /// Target resident size, as a fraction of the limit.
 const TARGET_FRACTION: f64 = 0.94;
-/// The least distance from a small limit. Compactions and huge pages move the resident size by tens of megabytes, whatever the limit.
+/// The least distance from a small limit. Compactions and huge pages move the resident size by tens
+/// of megabytes, whatever the limit.
 const MIN_HEADROOM: u64 = 64 << 20;
 
 /// The initial and maximum budget of operator state.
@@ -84,7 +88,8 @@ pub(crate) async fn watch(worker: StreamWorker, store: Store, limit: u64) {
     }
 }
 
-/// The next budget of operator state. It shrinks at once and grows slowly, because evicted state must be read again.
+/// The next budget of operator state. It shrinks at once and grows slowly, because evicted state
+/// must be read again.
 fn next_share(limit: u64, resident: u64, share: u64, held: u64) -> u64 {
     let target = (limit as f64 * TARGET_FRACTION).min((limit - MIN_HEADROOM.min(limit / 4)) as f64);
     let room = target - resident as f64;

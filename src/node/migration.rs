@@ -1,7 +1,8 @@
 //! Migrates what release 7d7718c stored, before anything runs.
 //!
-//! The SQL front end says what the catalog becomes. State tables whose columns change are rewritten into new files here, and one Raft command
-//! switches catalog and files together. After a crash the migration starts again from the unchanged state.
+//! The SQL front end says what the catalog becomes. State tables whose columns change are rewritten
+//! into new files here, and one Raft command switches catalog and files together. After a crash the
+//! migration starts again from the unchanged state.
 
 use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch};
 use arrow::compute::{
@@ -71,7 +72,8 @@ async fn rewrite(
     Ok(files)
 }
 
-/// Rows with a table's new columns. The only added column is a counter of float sums, which starts at zero.
+/// Rows with a table's new columns. The only added column is a counter of float sums, which starts
+/// at zero.
 fn converted(rows: &RecordBatch, table: &TableDesc) -> Result<RecordBatch> {
     let mut old = rows.schema_ref().fields().iter().zip(rows.columns()).peekable();
     let strict = CastOptions { safe: false, ..CastOptions::default() };

@@ -1,8 +1,11 @@
-//! A node: one process with some or all of the roles. A standalone server has all of them and no peers.
+//! A node: one process with some or all of the roles. A standalone server has all of them and no
+//! peers.
 //!
-//! This file adds the listeners to [`Core`], which assembles the engines. Reading order: `core`; `startup`, `identity` and `ownership` (who
-//! owns the data directory and the object store); `restore` and `migration`; `compactor` and `backups`; `services`, `dml_router`, `locks`, `store_service` and `stats` (calls between nodes);
-//! `connectors`, `memory`, `retention` and `system` (background tasks).
+//! This file adds the listeners to [`Core`], which assembles the engines. Reading order: `core`;
+//! `startup`, `identity` and `ownership` (who owns the data directory and the object store);
+//! `restore` and `migration`; `compactor` and `backups`; `services`, `dml_router`, `locks`,
+//! `store_service` and `stats` (calls between nodes); `connectors`, `memory`, `retention` and
+//! `system` (background tasks).
 
 mod backups;
 mod compactor;
@@ -164,7 +167,8 @@ impl Node {
         Ok(Node { config, core, pgwire, http })
     }
 
-    /// Returns when the process must exit: the meta log cannot be written, or another server has taken over the object store.
+    /// Returns when the process must exit: the meta log cannot be written, or another server has
+    /// taken over the object store.
     pub async fn halted(&self) -> eddyline_types::Error {
         self.core.halted().await
     }
@@ -230,7 +234,8 @@ impl Node {
         }
     }
 
-    /// Stops listening, writes a last checkpoint and stops all shards. An error means that the checkpoint failed; no acknowledged write is lost.
+    /// Stops listening, writes a last checkpoint and stops all shards. An error means that the
+    /// checkpoint failed; no acknowledged write is lost.
     pub async fn shutdown(self) -> Result<()> {
         self.core.hand_over().await;
         self.core.stop.cancel();
@@ -257,7 +262,8 @@ fn create_data_dir(path: &Path) -> Result<()> {
     made.with_context(|| format!("cannot create the data directory {}", path.display()))
 }
 
-/// Sets the initial password of `root`, and rejects non-loopback listeners without authentication, where every client would be a superuser.
+/// Sets the initial password of `root`, and rejects non-loopback listeners without authentication,
+/// where every client would be a superuser.
 async fn require_authentication(
     config: &Config,
     frontend: &Frontend,
@@ -285,6 +291,7 @@ async fn require_authentication(
         return Ok(());
     }
     Err(anyhow!(
-        "{open} can be reached from other machines without authentication: set EDDYLINE_ROOT_PASSWORD, or pass --allow-anybody"
+        "{open} can be reached from other machines without authentication: set \
+         EDDYLINE_ROOT_PASSWORD, or pass --allow-anybody"
     ))
 }

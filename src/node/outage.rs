@@ -51,7 +51,8 @@ fn is_unavailable(error: &Error) -> bool {
         .contains(&error.sqlstate())
 }
 
-/// Whether the response blames the request, as for an expired token or a wrong region. opendal has the status only in its text.
+/// Whether the response blames the request, as for an expired token or a wrong region. opendal has
+/// the status only in its text.
 fn is_rejection(error: &Error) -> bool {
     let detail = error.detail().unwrap_or_default();
     let status: Option<u16> =

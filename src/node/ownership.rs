@@ -1,7 +1,9 @@
-//! Ownership of the object store. The owner marks it, and a standalone server also records each start.
+//! Ownership of the object store. The owner marks it, and a standalone server also records each
+//! start.
 //!
-//! A server with another identity, or with an old copy of the owner's data directory, is refused. A successor deletes its predecessor's mark
-//! or start before it reads a backup or writes a file; the predecessor checks both before it deletes files, and exits when they are replaced.
+//! A server with another identity, or with an old copy of the owner's data directory, is refused. A
+//! successor deletes its predecessor's mark or start before it reads a backup or writes a file; the
+//! predecessor checks both before it deletes files, and exits when they are replaced.
 
 use super::restore::{check_backup, restore, warn_if_ignored};
 use crate::config::Config;
@@ -39,7 +41,8 @@ async fn numbers(objects: &ObjectStorage, folder: &str) -> Result<Vec<u64>> {
         .collect())
 }
 
-/// Writes `number`, then deletes `earlier`. Those are listed before the write, so a delayed caller never deletes a successor's object.
+/// Writes `number`, then deletes `earlier`. Those are listed before the write, so a delayed caller
+/// never deletes a successor's object.
 async fn replace(
     objects: &ObjectStorage,
     folder: &str,
@@ -73,8 +76,10 @@ fn refused(message: &str) -> Error {
 }
 
 fn foreign() -> Error {
-    refused("the object store belongs to another database")
-        .with_hint("Use that database's data directory, --restore latest if it is lost, or an empty object store.")
+    refused("the object store belongs to another database").with_hint(
+        "Use that database's data directory, --restore latest if it is lost, or an empty object \
+         store.",
+    )
 }
 
 /// The owners that have marked a store: one, or none.
@@ -116,7 +121,8 @@ pub(super) struct StoreOwnership {
     meta: MetaHandle,
     /// Set only for a standalone server.
     data_dir: Option<PathBuf>,
-    /// This process has tried to record its start: finding that number later means that only the reply was lost.
+    /// This process has tried to record its start: finding that number later means that only the
+    /// reply was lost.
     has_tried: AtomicBool,
     status: watch::Sender<OwnershipStatus>,
 }
@@ -148,7 +154,8 @@ impl StoreOwnership {
         Self::new(objects, meta, None, OwnershipStatus::Unknown)
     }
 
-    /// For a standalone server. An error: the store is not ours. An unavailable one is claimed later, by [`StoreOwnership::watch`].
+    /// For a standalone server. An error: the store is not ours. An unavailable one is claimed
+    /// later, by [`StoreOwnership::watch`].
     pub(super) async fn claim(
         objects: &ObjectStorage,
         meta: &MetaHandle,
@@ -196,7 +203,8 @@ impl StoreOwnership {
         Ok(())
     }
 
-    /// Every attempt to start counts in the log, so a refused copy remembers its number: restarts must not make it the newest.
+    /// Every attempt to start counts in the log, so a refused copy remembers its number: restarts
+    /// must not make it the newest.
     fn refuse_old_copy(&self, starts: &[u64]) -> Result<()> {
         let Some(file) = self.data_dir.as_ref().map(|dir| dir.join(REFUSED_START)) else {
             return Ok(());
@@ -217,7 +225,8 @@ impl StoreOwnership {
         })?;
         if is_old {
             Err(refused(
-                "the data directory is an old copy: the object store was used since with a newer one",
+                "the data directory is an old copy: the object store was used since with a newer \
+                 one",
             ))
         } else {
             Ok(())

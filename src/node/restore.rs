@@ -1,4 +1,5 @@
-//! Restores a backup. The takeover ends a server that still runs, so mistakes are looked for before it.
+//! Restores a backup. The takeover ends a server that still runs, so mistakes are looked for before
+//! it.
 
 use super::ownership::{last_start, take_over, with_retries};
 use crate::config::Config;
@@ -20,7 +21,8 @@ use std::sync::Arc;
 /// Well above the number of starts that the previous owner may be about to record.
 const SKIPPED_STARTS: u64 = 1000;
 
-/// The state in a backup whose files all exist, with the version ID to continue from, and the backup's time.
+/// The state in a backup whose files all exist, with the version ID to continue from, and the
+/// backup's time.
 pub(super) async fn read_backup(objects: &ObjectStorage, target: &str) -> Result<(MetaState, u64)> {
     let (found, first_version) = with_retries(|| backup::read(objects, target)).await?;
     let mut state =
@@ -74,12 +76,14 @@ pub(super) fn vault_for(catalog: &Catalog, key: &[u8]) -> Result<SecretVault> {
 pub(super) fn warn_if_ignored(config: &Config) {
     if config.restore.is_some() {
         tracing::warn!(
-            "--restore has no effect, because the data directory holds a database; remove the setting, or use an empty directory"
+            "--restore has no effect, because the data directory holds a database; remove the \
+             setting, or use an empty directory"
         );
     }
 }
 
-/// Takes over the store and continues from a backup. Until the takeover the previous owner may change backups, so it is read afterwards.
+/// Takes over the store and continues from a backup. Until the takeover the previous owner may
+/// change backups, so it is read afterwards.
 pub(super) async fn restore(
     objects: &ObjectStorage,
     meta: &MetaHandle,

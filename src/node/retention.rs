@@ -14,7 +14,8 @@ use std::time::Duration;
 /// Interval between updates of the error retention bound.
 const TICK: Duration = Duration::from_secs(60);
 
-/// Retains changes for change feeds. The store calls back each time, because a cached result could be older than the version that it compacts.
+/// Retains changes for change feeds. The store calls back each time, because a cached result could
+/// be older than the version that it compacts.
 pub(crate) fn keep_changes(store: &Store, meta: &MetaHandle) {
     let catalog = meta.weak_catalog();
     store.keep_changes(move || {
@@ -22,7 +23,8 @@ pub(crate) fn keep_changes(store: &Store, meta: &MetaHandle) {
     });
 }
 
-/// Expires error records and the tables of replaced relations until the future is dropped. Runs on compactors.
+/// Expires error records and the tables of replaced relations until the future is dropped. Runs on
+/// compactors.
 pub(crate) async fn limit_errors(store: Store, meta: MetaHandle, retention: Duration) {
     loop {
         let oldest =

@@ -24,7 +24,8 @@ pub const WRITE: u32 = 0x201;
 pub const STATS: u32 = 0x203;
 /// RPC method that returns the delays in a node's shards. Earlier releases reject it.
 pub const DELAYS: u32 = 0x204;
-/// RPC method that returns when a node's connectors have the options of a catalog version. Earlier releases reject it.
+/// RPC method that returns when a node's connectors have the options of a catalog version. Earlier
+/// releases reject it.
 pub const WAIT_FOR_OPTIONS: u32 = 0x205;
 /// The table's queue has moved to another node. Internal: clients never see it.
 pub const WRONG_NODE: SqlState = SqlState("ED003");

@@ -1,4 +1,5 @@
-//! The first step of startup: opens meta and claims the object store. A standalone server needs no network for that.
+//! The first step of startup: opens meta and claims the object store. A standalone server needs no
+//! network for that.
 
 use super::identity::NodeIdentity;
 use super::ownership::StoreOwnership;
@@ -158,7 +159,8 @@ fn open_vault(config: &Config, meta: &MetaHandle) -> Result<Arc<SecretVault>> {
     };
     ensure!(
         meta.is_standalone() || meta.key() == *key,
-        "secret_key is not the key that the cluster was created with; to change it, restore a backup into empty data directories"
+        "secret_key is not the key that the cluster was created with; to change it, restore a \
+         backup into empty data directories"
     );
     Ok(Arc::new(vault_for(&meta.catalog(), key).map_err(plain)?))
 }

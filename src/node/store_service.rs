@@ -25,7 +25,8 @@ pub(super) const REFILL: u32 = 0x211;
 pub(super) const STORE_STATS: u32 = 0x212;
 
 const RPC_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a commit waits for refills, and a query for statistics. A longer refill goes on after the commit.
+/// How long a commit waits for refills, and a query for statistics. A longer refill goes on after
+/// the commit.
 const BROADCAST_WAIT: Duration = Duration::from_secs(2);
 /// How long a node gets no subcompaction after a failure.
 const FAILURE_PAUSE: Duration = Duration::from_secs(10);
@@ -105,7 +106,8 @@ impl StorePool {
         join_all(self.others(roles).into_iter().map(call)).await.into_iter().flatten().collect()
     }
 
-    /// Lets all readers cache files before they are committed, so that no read has to wait for them.
+    /// Lets all readers cache files before they are committed, so that no read has to wait for
+    /// them.
     pub(super) async fn refill(&self, files: Vec<Arc<SstInfo>>) {
         if self.peers.is_some()
             && self.store.objects().is_remote()

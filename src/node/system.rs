@@ -1,6 +1,7 @@
 //! Runtime state for the system catalog: statistics, domains, barriers and files.
 //!
-//! Catalog tables are read synchronously but meta responds asynchronously, so a task refreshes a cache every second. A query fetches shard statistics itself.
+//! Catalog tables are read synchronously but meta responds asynchronously, so a task refreshes a
+//! cache every second. A query fetches shard statistics itself.
 
 use super::services::PeerPool;
 use super::stats::ComputeStats;

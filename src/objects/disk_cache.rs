@@ -1,7 +1,9 @@
-//! A local disk cache of a remote store: one sparse file per object, followed by a byte per page that says whether the page is present.
+//! A local disk cache of a remote store: one sparse file per object, followed by a byte per page
+//! that says whether the page is present.
 //!
-//! Objects are immutable, so a page is never stale. Nothing is synced or checksummed here. Readers verify what they read, and read again
-//! past the cache, which repairs it. Objects are evicted whole, the least recently used first.
+//! Objects are immutable, so a page is never stale. Nothing is synced or checksummed here. Readers
+//! verify what they read, and read again past the cache, which repairs it. Objects are evicted
+//! whole, the least recently used first.
 
 use crate::local::{self, LocalFile};
 use bytes::Bytes;
@@ -18,14 +20,16 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
-/// The unit of caching. A block read also fetches its neighbours, which adds little to a remote request.
+/// The unit of caching. A block read also fetches its neighbours, which adds little to a remote
+/// request.
 pub(crate) const PAGE_BYTES: u64 = 64 << 10;
 /// The cache shrinks to keep this much free, because the meta log shares the disk.
 const RESERVED_BYTES: u64 = 512 << 20;
 /// The default capacity is this fraction of the free space.
 const FREE_SPACE_DIVISOR: u64 = 2;
 const PRESENT: u8 = 1;
-/// Reads of this size come from scans. What they see for the first time is cached at a limited rate, so that the disk does not slow them.
+/// Reads of this size come from scans. What they see for the first time is cached at a limited
+/// rate, so that the disk does not slow them.
 const SCAN_READ_BYTES: u64 = 4 * PAGE_BYTES;
 const SCAN_BYTES_PER_SECOND: f64 = 32e6;
 const SCAN_BURST_BYTES: f64 = 128e6;
@@ -177,7 +181,8 @@ fn delete_files(objects: impl IntoIterator<Item = Arc<CachedObject>>) {
     objects.into_iter().for_each(|object| drop(fs::remove_file(&object.path)));
 }
 
-/// Deletes a damaged file, or the cache of an earlier release. The folder may be a mount point with other entries.
+/// Deletes a damaged file, or the cache of an earlier release. The folder may be a mount point with
+/// other entries.
 fn delete_unusable(path: &Path) {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     match name.splitn(3, '-').collect::<Vec<_>>()[..] {
@@ -190,7 +195,8 @@ fn delete_unusable(path: &Path) {
 }
 
 impl DiskCache {
-    /// Opens or creates the cache in a folder of its own. Without a capacity, it is sized from the free space. Blocks.
+    /// Opens or creates the cache in a folder of its own. Without a capacity, it is sized from the
+    /// free space. Blocks.
     pub(crate) fn open(folder: PathBuf, capacity_bytes: Option<u64>) -> io::Result<Self> {
         fs::create_dir_all(&folder)?;
         let mut index = CacheIndex::default();
@@ -270,7 +276,8 @@ impl DiskCache {
         left >= 0.0
     }
 
-    /// Evicts the objects whose files somebody has deleted. Their open descriptors keep the space in use.
+    /// Evicts the objects whose files somebody has deleted. Their open descriptors keep the space
+    /// in use.
     pub(crate) async fn evict_deleted(&self) {
         let mut objects = self.index.lock().objects.clone();
         let find = move || {

@@ -1,7 +1,9 @@
-//! Durable writes to a local filesystem: a temporary file in [`TEMPORARY`], fsync, rename, fsync of the directory.
+//! Durable writes to a local filesystem: a temporary file in [`TEMPORARY`], fsync, rename, fsync of
+//! the directory.
 //!
-//! These do not go through opendal, whose writer calls fsync on the caller's thread and whose retry layer calls it again after a failure.
-//! Linux marks pages clean when their write fails, so a second fsync succeeds without the data. Here a failed file is discarded.
+//! These do not go through opendal, whose writer calls fsync on the caller's thread and whose retry
+//! layer calls it again after a failure. Linux marks pages clean when their write fails, so a
+//! second fsync succeeds without the data. Here a failed file is discarded.
 
 use crate::failure::map_io;
 use crate::faults::FaultInjector;
@@ -47,7 +49,8 @@ impl DurableDirectory {
             }
         }
         sync(root)?;
-        // The root's own entry; a root that was there before may have a parent that we may not open.
+        // The root's own entry; a root that was there before may have a parent that we may not
+        // open.
         if let Some(parent) = root.parent() {
             let _ = sync(parent);
         }
@@ -62,7 +65,8 @@ impl DurableDirectory {
         self.root.join(name)
     }
 
-    /// Writes and fsyncs a file and gives it its name. The name is durable after [`DurableDirectory::sync_parents`].
+    /// Writes and fsyncs a file and gives it its name. The name is durable after
+    /// [`DurableDirectory::sync_parents`].
     pub(crate) async fn write(&self, name: &str, bytes: Bytes) -> Result<()> {
         let (path, temporary) =
             (self.path(name), self.root.join(format!("{TEMPORARY}{:016x}", random::next_u64())));
@@ -78,7 +82,8 @@ impl DurableDirectory {
         })?
     }
 
-    /// The same unless the name is taken; returns whether it was free. A link fails where a rename would replace.
+    /// The same unless the name is taken; returns whether it was free. A link fails where a rename
+    /// would replace.
     pub(crate) async fn write_if_absent(&self, name: &str, bytes: Bytes) -> Result<bool> {
         let own = format!("{TEMPORARY}{:016x}", random::next_u64());
         self.write(&own, bytes).await?;

@@ -2,7 +2,8 @@
 
 use eddyline_types::{Error, ErrorKind, SqlState};
 
-/// Turns an error of an operation on an object into ours. The text of the store goes into the detail.
+/// Turns an error of an operation on an object into ours. The text of the store goes into the
+/// detail.
 pub(crate) fn map(operation: &str, name: &str, error: opendal::Error) -> Error {
     use opendal::ErrorKind as K;
     let text = without_signatures(&error.to_string());

@@ -40,7 +40,8 @@ impl FaultInjector {
         }
     }
 
-    /// Picks the fault of the next request. Always yields, so that a test can cancel the caller at any request.
+    /// Picks the fault of the next request. Always yields, so that a test can cancel the caller at
+    /// any request.
     pub(crate) async fn next(&self) -> Option<RequestFault> {
         let (pause, fault) = {
             let mut random = self.random.lock();
@@ -108,7 +109,8 @@ pub(crate) fn failed(what: &str, name: &str) -> Error {
 }
 
 impl super::ObjectStorage {
-    /// Injects faults into `share` of every 1,000 requests, for tests. The same seed and requests give the same faults.
+    /// Injects faults into `share` of every 1,000 requests, for tests. The same seed and requests
+    /// give the same faults.
     pub fn with_faults(mut self, seed: u64, share: u32) -> Self {
         let faults = std::sync::Arc::new(FaultInjector::new(seed, share));
         if let Some(directory) = &self.directory {

@@ -12,7 +12,8 @@ use std::time::Duration;
 /// Bounds of what counts as slow; the second request is made after twice that time.
 const MIN_THRESHOLD: Duration = Duration::from_millis(5);
 const MAX_THRESHOLD: Duration = Duration::from_secs(10);
-/// At most one hedge per this many reads, so that a store that is generally slow gets little extra load.
+/// At most one hedge per this many reads, so that a store that is generally slow gets little extra
+/// load.
 const READS_PER_HEDGE: u32 = 20;
 
 /// Estimates read latency and decides when to hedge.

@@ -1,8 +1,11 @@
-//! Object stores: URLs, operators, durability, retry, timeout and concurrency layers, metrics. The sole home of opendal.
+//! Object stores: URLs, operators, durability, retry, timeout and concurrency layers, metrics. The
+//! sole home of opendal.
 //!
-//! Reading order: [`url`] (which store a URL names), [`durable`] (what a local filesystem needs beyond a write), [`remote`] (what a store behind a
-//! network needs), this file (the handle), [`ranges`] and [`disk_cache`] (remote reads), [`transport`] and [`limiter`] (throttling).
-//! Objects are written once under unique names and never changed, so nothing here locks or overwrites.
+//! Reading order: [`url`] (which store a URL names), [`durable`] (what a local filesystem needs
+//! beyond a write), [`remote`] (what a store behind a network needs), this file (the handle),
+//! [`ranges`] and [`disk_cache`] (remote reads), [`transport`] and [`limiter`] (throttling).
+//! Objects are written once under unique names and never changed, so nothing here locks or
+//! overwrites.
 
 mod disk_cache;
 mod durable;
@@ -50,7 +53,8 @@ pub struct ObjectStorage {
     remote: Option<Arc<remote::RemoteStorage>>,
     cache: Option<Arc<disk_cache::DiskCache>>,
     is_read_only: bool,
-    /// Names this store in fail points (`objects.put@label`), so that a test can make one of several stores fail.
+    /// Names this store in fail points (`objects.put@label`), so that a test can make one of
+    /// several stores fail.
     label: Arc<str>,
     /// Only in tests.
     faults: Option<Arc<FaultInjector>>,
@@ -86,13 +90,15 @@ impl ObjectStorage {
         }
     }
 
-    /// Opens `fs:///dir`, a plain path, `memory://label`, or the URL of a [`CloudService`] such as `s3://bucket/prefix?region=..`.
-    /// A local directory is created if it is missing; each `memory://` is a store of its own. Nothing is requested from a remote store.
+    /// Opens `fs:///dir`, a plain path, `memory://label`, or the URL of a [`CloudService`] such as
+    /// `s3://bucket/prefix?region=..`. A local directory is created if it is missing; each
+    /// `memory://` is a store of its own. Nothing is requested from a remote store.
     pub fn open(url: &str) -> Result<Self> {
         url::open(url)
     }
 
-    /// Writes a new object durably (on a filesystem: fsync of file and directory). Never overwrites: names are unique.
+    /// Writes a new object durably (on a filesystem: fsync of file and directory). Never
+    /// overwrites: names are unique.
     pub async fn put(&self, name: &str, bytes: Bytes) -> Result<()> {
         self.check_writable()?;
         let size = bytes.len() as u64;
@@ -155,7 +161,8 @@ impl ObjectStorage {
         let wanted = range.end.saturating_sub(range.start);
         let result = match &self.remote {
             Some(remote) => {
-                // A request holds a permit and may hold the rate limiter, so it must finish even if its caller is no longer polled.
+                // A request holds a permit and may hold the rate limiter, so it must finish even if
+                // its caller is no longer polled.
                 let (objects, remote, object) = (self.clone(), remote.clone(), name.to_owned());
                 let read = async move {
                     remote
@@ -203,7 +210,8 @@ impl ObjectStorage {
         Ok(bytes)
     }
 
-    /// Reads ranges of an object concurrently, through the disk cache. The caller verifies them, and sets `again` after a corrupt read.
+    /// Reads ranges of an object concurrently, through the disk cache. The caller verifies them,
+    /// and sets `again` after a corrupt read.
     pub async fn get_ranges(
         &self,
         name: &str,
@@ -229,7 +237,8 @@ impl ObjectStorage {
         }
     }
 
-    /// Opens an object for [`ObjectStorage::get_resident`]. `None`: the store is not local, or too many files are open.
+    /// Opens an object for [`ObjectStorage::get_resident`]. `None`: the store is not local, or too
+    /// many files are open.
     pub async fn open_local(&self, name: &str) -> Option<LocalFile> {
         let directory = self
             .directory
@@ -238,7 +247,8 @@ impl ObjectStorage {
         LocalFile::open(directory.path(name)).await
     }
 
-    /// Reads ranges from the operating system's page cache, on the caller's thread. `None`: the read would block.
+    /// Reads ranges from the operating system's page cache, on the caller's thread. `None`: the
+    /// read would block.
     pub fn get_resident(
         &self,
         name: &str,
@@ -289,7 +299,8 @@ impl ObjectStorage {
         result
     }
 
-    /// All objects whose name starts with `prefix` (a folder with a trailing slash, or empty for all), recursively, by name.
+    /// All objects whose name starts with `prefix` (a folder with a trailing slash, or empty for
+    /// all), recursively, by name.
     pub async fn list(&self, prefix: &str) -> Result<Vec<ObjectInfo>> {
         let result = request("list", prefix, self.list_inner(prefix, true).boxed()).await;
         observe("list", 0, &result);
@@ -316,7 +327,8 @@ impl ObjectStorage {
             if entry.path().starts_with(durable::TEMPORARY) || entry.path().ends_with('/') {
                 continue;
             }
-            // The filesystem's listing gives names only. An object may go away between the listing and this request.
+            // The filesystem's listing gives names only. An object may go away between the listing
+            // and this request.
             if entry.metadata().last_modified().is_some() {
                 found.push(info(entry.path(), entry.metadata()));
             } else if let Some(object) = self.stat_inner(entry.path()).await? {
@@ -350,7 +362,8 @@ impl ObjectStorage {
         result
     }
 
-    /// Exercises every operation on a small object, so that wrong credentials, buckets or permissions fail at startup.
+    /// Exercises every operation on a small object, so that wrong credentials, buckets or
+    /// permissions fail at startup.
     pub async fn probe(&self) -> Result<()> {
         let name = format!("probe/{:016x}", eddyline_env::random::next_u64());
         let bytes = Bytes::from_static(b"eddyline");
@@ -370,7 +383,8 @@ impl ObjectStorage {
         Ok(())
     }
 
-    /// Checks that a remote store refuses to create an object that exists. See [`RequestStats::lacks_conditional_writes`].
+    /// Checks that a remote store refuses to create an object that exists. See
+    /// [`RequestStats::lacks_conditional_writes`].
     pub async fn probe_conditional_write(&self, existing: &str, bytes: Bytes) {
         let Some(remote) = &self.remote else { return };
         // Retries would turn a temporary error, which proves nothing, into a persistent one.
@@ -386,7 +400,8 @@ impl ObjectStorage {
         if !is_supported {
             tracing::warn!(
                 bucket = &*self.label,
-                "the object store lacks conditional writes; state is safe, but a file sink into it may repeat rows after a failover"
+                "the object store lacks conditional writes; state is safe, but a file sink into \
+                 it may repeat rows after a failover"
             );
         }
     }

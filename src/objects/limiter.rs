@@ -1,4 +1,5 @@
-//! An adaptive rate limiter. It spaces requests further apart when the store throttles them, and closer with every success.
+//! An adaptive rate limiter. It spaces requests further apart when the store throttles them, and
+//! closer with every success.
 
 use eddyline_env::clock::{self, Instant};
 use parking_lot::Mutex;

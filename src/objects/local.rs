@@ -1,5 +1,6 @@
-//! Reads from a local directory. Most hit the page cache, where the thread switches of opendal's asynchronous files cost ten times the
-//! read itself. This module switches threads once for many ranges of an object.
+//! Reads from a local directory. Most hit the page cache, where the thread switches of opendal's
+//! asynchronous files cost ten times the read itself. This module switches threads once for many
+//! ranges of an object.
 
 use crate::failure::map_io;
 use bytes::Bytes;
@@ -15,7 +16,8 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 /// Files that the process keeps open, well below the usual limit of 1,024 descriptors.
 static OPEN_FILES: Semaphore = Semaphore::const_new(128);
 
-/// Raises the soft limit on descriptors to the hard one, if possible. Each request to a remote store takes a socket.
+/// Raises the soft limit on descriptors to the hard one, if possible. Each request to a remote
+/// store takes a socket.
 pub fn raise_open_file_limit() {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     rustix::process::setrlimit(
@@ -45,7 +47,8 @@ impl LocalFile {
     }
 }
 
-/// Reads from the page cache. After any failure the caller makes a blocking read, which reports the cause.
+/// Reads from the page cache. After any failure the caller makes a blocking read, which reports the
+/// cause.
 #[cfg(target_os = "linux")]
 pub(crate) fn read_resident(file: &File, range: &Range<u64>) -> Option<Bytes> {
     let mut bytes = vec![0; range.end.saturating_sub(range.start) as usize];

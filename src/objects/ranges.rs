@@ -1,4 +1,5 @@
-//! Range reads from a remote store: through the disk cache, with nearby ranges coalesced into one request.
+//! Range reads from a remote store: through the disk cache, with nearby ranges coalesced into one
+//! request.
 
 use crate::ObjectStorage;
 use crate::disk_cache::{DiskCache, DiskCacheStats, PAGE_BYTES, pages_of};
@@ -13,7 +14,8 @@ use std::sync::Arc;
 
 /// Ranges at most this far apart share a request.
 const MAX_GAP_BYTES: u64 = 32 << 10;
-/// Transferring this much takes about as long as the first byte, so larger reads are faster in parallel.
+/// Transferring this much takes about as long as the first byte, so larger reads are faster in
+/// parallel.
 const MAX_REQUEST_BYTES: u64 = 2 << 20;
 /// Requests in flight for one download.
 const CONCURRENT_DOWNLOADS: usize = 8;
@@ -47,7 +49,8 @@ fn bytes_of(pages: Range<u64>, size_bytes: u64) -> Range<u64> {
 }
 
 impl ObjectStorage {
-    /// Adds a persistent cache in a local folder, by default sized from the free space. Fails if the store is local or the folder is unusable.
+    /// Adds a persistent cache in a local folder, by default sized from the free space. Fails if
+    /// the store is local or the folder is unusable.
     pub async fn with_disk_cache(
         mut self,
         folder: &Path,

@@ -1,10 +1,12 @@
-//! Read-only access for sources and trial restores: opening without side effects, and listing one folder.
+//! Read-only access for sources and trial restores: opening without side effects, and listing one
+//! folder.
 
 use crate::{ObjectInfo, ObjectStorage, observe, url};
 use eddyline_types::{Error, Result, SqlState};
 
 impl ObjectStorage {
-    /// Opens what [`ObjectStorage::open`] opens, for reading only: an existing local directory is not changed and may be read-only.
+    /// Opens what [`ObjectStorage::open`] opens, for reading only: an existing local directory is
+    /// not changed and may be read-only.
     pub fn open_to_read(url: &str) -> Result<Self> {
         Ok(ObjectStorage { is_read_only: true, ..url::open_to_read(url)? })
     }
@@ -17,7 +19,8 @@ impl ObjectStorage {
         }
     }
 
-    /// The objects directly in a folder (with a trailing slash, or empty for the root), by name; a missing folder is empty.
+    /// The objects directly in a folder (with a trailing slash, or empty for the root), by name; a
+    /// missing folder is empty.
     pub async fn list_folder(&self, folder: &str) -> Result<Vec<ObjectInfo>> {
         let result = self.list_inner(folder, false).await;
         observe("list", 0, &result);

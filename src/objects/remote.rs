@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-/// Larger objects are written in parts of this size, so that a broken connection costs one part and not all.
+/// Larger objects are written in parts of this size, so that a broken connection costs one part and
+/// not all.
 pub(crate) const PART_BYTES: usize = 8 << 20;
 /// Parts of one object in flight.
 const CONCURRENT_PARTS: usize = 4;
@@ -28,7 +29,8 @@ pub(crate) struct RemoteStorage {
     pub transport: TransportLayer,
     /// Without timeout and retry: each upload adds its own.
     pub operator: opendal::Operator,
-    /// Uploads that timed out. Each halves the assumed bandwidth, so uploads finish over slower links too.
+    /// Uploads that timed out. Each halves the assumed bandwidth, so uploads finish over slower
+    /// links too.
     timeouts: AtomicU32,
 }
 
@@ -123,16 +125,19 @@ impl ObjectStorage {
             failed => failed,
         };
         let Err(error) = written else { return Ok(()) };
-        // If the reply to CompleteMultipartUpload is lost, its retry fails although the object exists.
+        // If the reply to CompleteMultipartUpload is lost, its retry fails although the object
+        // exists.
         if self.holds(name, bytes).await {
             return Ok(());
         }
-        // Uploaded parts are billed until aborted. If the abort fails, the bucket's lifecycle rules remove them.
+        // Uploaded parts are billed until aborted. If the abort fails, the bucket's lifecycle rules
+        // remove them.
         writer.abort().await.ok();
         Err(failed(error))
     }
 
-    /// Whether an object has this size and this beginning. Only backups reuse names, and they begin with a checksum.
+    /// Whether an object has this size and this beginning. Only backups reuse names, and they begin
+    /// with a checksum.
     async fn holds(&self, name: &str, bytes: &Bytes) -> bool {
         let head = bytes.slice(..bytes.len().min(4096));
         matches!(self.stat(name).await, Ok(Some(info)) if info.size_bytes == bytes.len() as u64)

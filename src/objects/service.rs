@@ -191,7 +191,8 @@ fn complete_azure(settings: &mut ServiceSettings) -> Result<()> {
     }
 }
 
-/// Accepts only a service account key: other kinds of credential make the client read files and call URLs that they name.
+/// Accepts only a service account key: other kinds of credential make the client read files and
+/// call URLs that they name.
 fn complete_gcs(settings: &mut ServiceSettings) -> Result<()> {
     let Some(given) = settings.get("credential") else { return Ok(()) };
     let bytes = STANDARD

@@ -27,7 +27,8 @@ impl ObjectStorage {
         })
     }
 
-    /// Uploads to a remote store in parts. The object appears only if the stream ends without an error.
+    /// Uploads to a remote store in parts. The object appears only if the stream ends without an
+    /// error.
     pub fn put_stream<'a>(
         &'a self,
         name: &'a str,

@@ -1,4 +1,5 @@
-//! Local files for data that does not fit in memory. They have no name, so even a crash leaves nothing behind.
+//! Local files for data that does not fit in memory. They have no name, so even a crash leaves
+//! nothing behind.
 
 use crate::local::read_resident;
 use bytes::Bytes;

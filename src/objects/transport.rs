@@ -1,4 +1,5 @@
-//! The HTTP layer of a remote store. It limits the request rate, repeats throttled requests, and counts requests as they are billed.
+//! The HTTP layer of a remote store. It limits the request rate, repeats throttled requests, and
+//! counts requests as they are billed.
 
 use crate::limiter::RateLimiter;
 use eddyline_env::clock::{self, Instant};

@@ -28,11 +28,15 @@ pub(crate) fn open(url: &str) -> Result<ObjectStorage> {
         None => open_directory(url),
         Some(("fs" | "file", path)) => open_directory(path),
         Some(("memory", label)) => {
-            let operator = Operator::new(services::Memory::default()).map_err(|e| failure::map("open", url, e))?;
+            let operator = Operator::new(services::Memory::default())
+                .map_err(|e| failure::map("open", url, e))?;
             Ok(ObjectStorage::over(operator, label.trim_matches('/')))
         }
         Some((scheme, _)) => Err(invalid(format!("unknown object store scheme \"{scheme}\""))
-            .with_hint("Use a path, fs:///dir, memory://, s3://bucket/prefix, azblob://container/prefix or gcs://bucket/prefix.")),
+            .with_hint(
+                "Use a path, fs:///dir, memory://, s3://bucket/prefix, azblob://container/prefix \
+                 or gcs://bucket/prefix.",
+            )),
     }
 }
 
@@ -94,7 +98,8 @@ pub(crate) fn with_retries(operator: Operator, timeout: Duration) -> Operator {
     )
 }
 
-/// opendal's HTTP transport is installed by whoever uses it, and asks for a process-wide TLS provider. A program that has one keeps it.
+/// opendal's HTTP transport is installed by whoever uses it, and asks for a process-wide TLS
+/// provider. A program that has one keeps it.
 pub(crate) fn install_transport() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -126,7 +131,8 @@ pub fn check_store_host(url: &str) -> Result<()> {
             .with_hint("Use a name such as eu-west-1."));
     }
     let is_in_host = options.get("virtual_host_style").is_some_and(|value| value == "true");
-    // The client takes a bucket's name off the beginning of the host. That is meant for `bucket.s3.region.amazonaws.com`.
+    // The client takes a bucket's name off the beginning of the host. That is meant for
+    // `bucket.s3.region.amazonaws.com`.
     let is_cut_off = !is_in_host
         && host
             .strip_prefix(bucket)

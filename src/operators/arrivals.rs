@@ -10,7 +10,8 @@ const MAX_MARKS: usize = 4096;
 pub(crate) struct ArrivalTimes(VecDeque<(i64, u64)>);
 
 impl ArrivalTimes {
-    /// Notes that entries from `position` on have arrived, unless that is known. Those before `head` have left.
+    /// Notes that entries from `position` on have arrived, unless that is known. Those before
+    /// `head` have left.
     pub fn note(&mut self, position: i64, millis: u64, head: i64) {
         self.0.drain(..self.0.partition_point(|(start, _)| *start <= head).saturating_sub(1));
         if self.0.len() >= MAX_MARKS {
@@ -26,7 +27,8 @@ impl ArrivalTimes {
         self.0.truncate(self.0.partition_point(|(start, _)| *start < end));
     }
 
-    /// When the entry at `head` arrived, in a queue that ends at `end`. An arrival noted at the end counts.
+    /// When the entry at `head` arrived, in a queue that ends at `end`. An arrival noted at the end
+    /// counts.
     pub fn oldest(&self, head: i64, end: i64) -> Option<u64> {
         let (start, millis) =
             self.0.get(self.0.partition_point(|(start, _)| *start <= head).checked_sub(1)?)?;

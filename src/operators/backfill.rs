@@ -1,12 +1,15 @@
 //! Backfill: feeds a new job the existing rows of a table while the table keeps changing.
 //!
-//! The upstream is read in key order, each page from the snapshot at the last barrier. `position` is the last key read.
-//! An epoch's changes are buffered until its barrier. Those at or below the position are forwarded, because the emitted pages predate
-//! them. Those above it are dropped, because a later page includes them. After the last page all changes are forwarded.
+//! The upstream is read in key order, each page from the snapshot at the last barrier. `position`
+//! is the last key read. An epoch's changes are buffered until its barrier. Those at or below the
+//! position are forwarded, because the emitted pages predate them. Those above it are dropped,
+//! because a later page includes them. After the last page all changes are forwarded.
 //!
-//! Invariant: at every barrier, the output sums to the upstream's rows with keys at or below the position.
+//! Invariant: at every barrier, the output sums to the upstream's rows with keys at or below the
+//! position.
 //!
-//! The first page is read inside the first barrier: the upstream's rows of that epoch are readable by then, so small tables are complete at once.
+//! The first page is read inside the first barrier: the upstream's rows of that epoch are readable
+//! by then, so small tables are complete at once.
 //! Later pages are background work between messages, one a step.
 
 use super::state::arena::split_weights;
@@ -91,7 +94,8 @@ pub struct BackfillSpec {
 impl BackfillOperator {
     /// A reader that has done nothing yet.
     pub fn new(spec: BackfillSpec) -> Result<Self> {
-        // The edge also lacks the columns that were added to a table after the plan was made. Those are stored as nullable.
+        // The edge also lacks the columns that were added to a table after the plan was made. Those
+        // are stored as nullable.
         let weighted = spec
             .upstream
             .schema
@@ -105,7 +109,8 @@ impl BackfillOperator {
             progress_schema: spec.progress.schema.clone(),
             upstream: StateTable::new(spec.upstream)?,
             columns: spec.columns,
-            // A job that is being replaced still gets the epoch of the swap, in which its input may have become nullable.
+            // A job that is being replaced still gets the epoch of the swap, in which its input may
+            // have become nullable.
             schema: super::row_errors::nullable(&spec.schema),
             vnodes: spec.vnodes,
             page_rows: spec.page_rows.max(1),
@@ -190,7 +195,8 @@ impl BackfillOperator {
         let positions = rows.rows.column(1).as_binary::<i32>();
         let done = rows.rows.column(2).as_boolean();
         for row in 0..rows.rows.num_rows() {
-            // Ignore the position of finished vnodes: it differs between them after shards are merged.
+            // Ignore the position of finished vnodes: it differs between them after shards are
+            // merged.
             let position = (positions.is_valid(row) && !done.value(row))
                 .then(|| positions.value(row).to_vec());
             let phase =
@@ -278,7 +284,8 @@ impl Operator for BackfillOperator {
             | BackfillPhase::Waiting
             | BackfillPhase::AwaitingPage
             | BackfillPhase::Finished => {
-                // A `step` without a preceding message is background work, so the next one may read.
+                // A `step` without a preceding message is background work, so the next one may
+                // read.
                 self.may_read = true;
                 if std::mem::take(&mut self.save_due) {
                     self.save(cx)?;

@@ -1,8 +1,8 @@
 //! The head of a CDC table's job: turns the source's packets into actions on the table.
 //!
-//! Marks serve two purposes. During a resnapshot they record the keys of the new snapshot, so that a sweep can delete the others.
-//! In a table without a key they count duplicate rows, which numbers them. A count is negative if the log deletes a row before the
-//! snapshot delivers it.
+//! Marks serve two purposes. During a resnapshot they record the keys of the new snapshot, so that
+//! a sweep can delete the others. In a table without a key they count duplicate rows, which numbers
+//! them. A count is negative if the log deletes a row before the snapshot delivers it.
 
 use crate::state::write::StateTable;
 use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows};

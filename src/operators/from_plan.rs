@@ -41,7 +41,8 @@ pub struct ShardSpec<'a> {
     pub graph: &'a FragmentGraph,
     /// Which shard.
     pub shard: ShardId,
-    /// How many shards the fragment has; this one owns `vnode::range_of_shard(shard.index, shards)`.
+    /// How many shards the fragment has; this one owns
+    /// `vnode::range_of_shard(shard.index, shards)`.
     pub shards: u32,
     /// For a backfill, a temporal join or an index join: the table of the other job that it reads.
     pub upstream: Option<&'a TableDesc>,
@@ -84,7 +85,8 @@ impl ShardSpec<'_> {
         })
     }
 
-    /// A table with a connector has two generators for one key. Its statements take the odd IDs, and its connector the even ones.
+    /// A table with a connector has two generators for one key. Its statements take the odd IDs,
+    /// and its connector the even ones.
     fn row_id_generator(&self, schema: &SchemaRef) -> RowIdGenerator {
         let dml = self
             .graph
@@ -251,7 +253,8 @@ pub fn chain_operator(
     spec.expiring(operator, &node.kind.tables())
 }
 
-/// The operator of a fragment's head (join, backfill). `None` for source, DML and receive heads, which the task implements itself.
+/// The operator of a fragment's head (join, backfill). `None` for source, DML and receive heads,
+/// which the task implements itself.
 pub fn head_operator(
     spec: &ShardSpec<'_>,
     fragment: &Fragment,

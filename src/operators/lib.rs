@@ -1,7 +1,10 @@
 //! Streaming operators: synchronous and push-based, with no access to actors, clocks or I/O.
 //!
-//! Reading order: [`operator`] (the contract), [`from_plan`] (from plan to operator), [`linear`] (filter, project, row id, blackhole), [`expand`] (several rows of one),
-//! [`agg`], [`join`], [`ordered`], [`recursion`], [`materialize`], [`sink`], [`backfill`], [`time`], [`models`], [`external`], [`functions`]; below them [`state`] (hash tables, row arenas, table writes) and [`row_errors`].
+//! Reading order: [`operator`] (the contract), [`from_plan`] (from plan to operator), [`linear`]
+//! (filter, project, row id, blackhole), [`expand`] (several rows of one), [`agg`], [`join`],
+//! [`ordered`], [`recursion`], [`materialize`], [`sink`], [`backfill`], [`time`], [`models`],
+//! [`external`], [`functions`]; below them [`state`] (hash tables, row arenas, table writes) and
+//! [`row_errors`].
 
 pub mod agg;
 mod arrivals;

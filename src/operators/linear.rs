@@ -1,4 +1,5 @@
-//! Stateless operators: filter, project, row ID and the blackhole sink. They are linear, so they apply to deltas as they do to rows.
+//! Stateless operators: filter, project, row ID and the blackhole sink. They are linear, so they
+//! apply to deltas as they do to rows.
 
 use super::{OpContext, Operator, OperatorStep, StateRows, row_errors};
 use arrow::array::{Array, AsArray, BooleanArray, Int64Array};
@@ -42,7 +43,8 @@ impl FilterOperator {
         })
     }
 
-    /// For a connector's changes by key: deletes and partial rows lack values, so they pass unchecked.
+    /// For a connector's changes by key: deletes and partial rows lack values, so they pass
+    /// unchecked.
     pub(crate) fn checking_only_puts(self, checks_only_puts: bool) -> Self {
         FilterOperator { checks_only_puts, ..self }
     }
@@ -170,8 +172,8 @@ const BITS_PER_MILLI: u32 = 22;
 
 /// Adds a column of unique ids to append-only rows.
 ///
-/// Shard `i` of `n` takes every n-th number, starting from the time of its first barrier. Epochs are monotonic, so a restarted shard
-/// starts above all earlier IDs and no counter is stored.
+/// Shard `i` of `n` takes every n-th number, starting from the time of its first barrier. Epochs
+/// are monotonic, so a restarted shard starts above all earlier IDs and no counter is stored.
 pub struct RowIdGenerator {
     schema: SchemaRef,
     /// Position of the ID column.
@@ -183,7 +185,8 @@ pub struct RowIdGenerator {
 }
 
 impl RowIdGenerator {
-    /// Emits chunks of schema `output`: the input's columns and an int64, which is last unless the table was altered.
+    /// Emits chunks of schema `output`: the input's columns and an int64, which is last unless the
+    /// table was altered.
     pub fn new(output: SchemaRef, shard: u32, shards: u32) -> Self {
         let position = output.index_of(ROW_ID).unwrap_or(output.fields().len().saturating_sub(1));
         RowIdGenerator { schema: output, position, next: None, shard, shards, pending: None }
@@ -198,7 +201,8 @@ impl Operator for RowIdGenerator {
     fn push(&mut self, _port: usize, chunk: Chunk, _cx: &mut OpContext) -> Result<()> {
         if chunk.weights().is_some() {
             return Err(Error::internal(
-                "row ids are given to new rows only, and a row of a chunk has a weight that is not 1",
+                "row ids are given to new rows only, and a row of a chunk has a weight that is \
+                 not 1",
             ));
         }
         let next = self

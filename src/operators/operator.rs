@@ -24,11 +24,13 @@ pub enum OperatorStep {
 /// A read of state that the task performs for an operator.
 #[derive(Clone, Debug)]
 pub enum StateRequest {
-    /// All rows of a table in the shard's vnodes, at the epoch that the shard started from. Answered by one or more `supply` calls, the last with `last`.
+    /// All rows of a table in the shard's vnodes, at the epoch that the shard started from.
+    /// Answered by one or more `supply` calls, the last with `last`.
     Load(TableId),
     /// The same for a singleton table that every shard reads.
     LoadShared(TableId),
-    /// The first or last rows of a range of table keys, at the last barrier's epoch. Answered like `Read`.
+    /// The first or last rows of a range of table keys, at the last barrier's epoch. Answered like
+    /// `Read`.
     Range {
         /// The table to read.
         table: TableId,
@@ -39,8 +41,9 @@ pub enum StateRequest {
         /// In descending order.
         reverse: bool,
     },
-    /// Rows of a table in the shard's vnodes after `position` (a table key, `None`: from the start), at most `limit`, in key order with their keys, at the last
-    /// barrier's epoch. Answered by one `supply`; `last` = the end of the table was reached.
+    /// Rows of a table in the shard's vnodes after `position` (a table key, `None`: from the
+    /// start), at most `limit`, in key order with their keys, at the last barrier's epoch. Answered
+    /// by one `supply`; `last` = the end of the table was reached.
     Read {
         /// The table to read.
         table: TableId,
@@ -49,7 +52,8 @@ pub enum StateRequest {
         /// Maximum number of rows.
         limit: usize,
     },
-    /// As `Read`, for the next page of a scan of another job's table. The pages after it are prefetched.
+    /// As `Read`, for the next page of a scan of another job's table. The pages after it are
+    /// prefetched.
     Backfill {
         /// The table to read.
         table: TableId,
@@ -70,7 +74,8 @@ pub enum StateRequest {
         /// Table keys, ascending, without duplicates.
         keys: BinaryArray,
     },
-    /// All rows whose table keys begin with one of these, at the last barrier's epoch. Answered by one or more `supply` calls, the last with `last`.
+    /// All rows whose table keys begin with one of these, at the last barrier's epoch. Answered by
+    /// one or more `supply` calls, the last with `last`.
     Prefixes {
         /// The table to read.
         table: TableId,
@@ -108,7 +113,8 @@ pub struct StateRows {
 /// Side inputs and outputs that an operator exchanges with its task.
 #[derive(Debug, Default)]
 pub struct OpContext {
-    /// State changes of the epoch that is being closed; the task writes them at the barrier's epoch.
+    /// State changes of the epoch that is being closed; the task writes them at the barrier's
+    /// epoch.
     pub writes: Vec<TableWrite>,
     /// Rows that failed to evaluate, in this epoch.
     pub errors: Vec<ErrorRecord>,
@@ -116,11 +122,13 @@ pub struct OpContext {
     pub watermarks: Vec<Watermark>,
     /// Time has changed state or output without any input, so a checkpoint must follow.
     pub is_changed: bool,
-    /// The memory limit in bytes, if the process exceeds it or is projected to within half a second.
+    /// The memory limit in bytes, if the process exceeds it or is projected to within half a
+    /// second.
     pub exceeded_memory_limit: Option<u64>,
     /// When the last barrier reached the operator, in microseconds since 1970.
     pub now_micros: u64,
-    /// During a barrier: its job is still reading a snapshot, so nobody reads the output before the next checkpoint.
+    /// During a barrier: its job is still reading a snapshot, so nobody reads the output before the
+    /// next checkpoint.
     pub is_backfilling: bool,
     pub scan: ScanCredit,
 }
@@ -142,7 +150,8 @@ pub struct ScanCredit {
 /// An event of a shard's source reader or DML input.
 #[derive(Clone, Copy, Debug)]
 pub enum IngestEvent<'a> {
-    /// The reader's state at a time, in microseconds since 1970. The batch's rows are pushed next, if it has any.
+    /// The reader's state at a time, in microseconds since 1970. The batch's rows are pushed next,
+    /// if it has any.
     Batch(u64, &'a ReadProgress),
     /// The effect of the next DML rows on the watermark.
     Statements(&'a WatermarkEffect),
@@ -155,17 +164,22 @@ pub enum IngestEvent<'a> {
 /// One operator of one shard.
 ///
 /// # Contract
-/// The task: first calls `step` until `Done` (the operator asks for its state with `Need`); then, for every message, calls one of
-/// `push` or `barrier` and then `step` until `Done` before anything else. A chunk given by `Emit` is fully processed downstream before the next `step`.
-/// Input is a bag with weights: within an epoch any order, splitting or merging of chunks leads to the same state and the same sum of deltas at the barrier.
+/// The task: first calls `step` until `Done` (the operator asks for its state with `Need`); then,
+/// for every message, calls one of `push` or `barrier` and then `step` until `Done` before anything
+/// else. A chunk given by `Emit` is fully processed downstream before the next `step`.
+/// Input is a bag with weights: within an epoch any order, splitting or merging of chunks leads to
+/// the same state and the same sum of deltas at the barrier.
 /// Rows may arrive retracted before they are inserted: state must hold negative multiplicities.
-/// The first barrier is `Initial` when the domain starts, or any kind when the job joins a running domain; before it come only
-/// chunks of a backfill upstream that has passed its own first barrier.
-/// The task puts `cx.writes` into the store before it passes the barrier on, so what is upstream of a barrier is readable at its epoch.
+/// The first barrier is `Initial` when the domain starts, or any kind when the job joins a running
+/// domain; before it come only chunks of a backfill upstream that has passed its own first barrier.
+/// The task puts `cx.writes` into the store before it passes the barrier on, so what is upstream of
+/// a barrier is readable at its epoch.
 ///
-/// The operator: does no I/O and reads no clock; holds at most the output of one step; never panics on data (overflow and failed expressions are errors or records).
-/// At a barrier it emits what is still to be emitted for the epoch (`step` after `barrier`); at a checkpoint it also pushes its state changes since the last checkpoint to `cx.writes`
-/// (keys ascending), before it returns `Done`. `Initial` barriers emit and write nothing.
+/// The operator: does no I/O and reads no clock; holds at most the output of one step; never panics
+/// on data (overflow and failed expressions are errors or records).
+/// At a barrier it emits what is still to be emitted for the epoch (`step` after `barrier`); at a
+/// checkpoint it also pushes its state changes since the last checkpoint to `cx.writes` (keys
+/// ascending), before it returns `Done`. `Initial` barriers emit and write nothing.
 /// After `Load`ing what it wrote at a checkpoint, an operator behaves as the one that wrote it.
 pub trait Operator: Send {
     /// Takes a chunk on an input port. Not called while a `step` is pending.
@@ -180,14 +194,15 @@ pub trait Operator: Send {
     /// Closes an epoch. All input of the epoch was pushed.
     fn barrier(&mut self, barrier: &Barrier, cx: &mut OpContext) -> Result<()>;
 
-    /// Evicts persisted state, least recently changed first, until about `bytes` remain. Called after a checkpoint is written.
-    /// Evicted state is requested again on demand.
+    /// Evicts persisted state, least recently changed first, until about `bytes` remain. Called
+    /// after a checkpoint is written. Evicted state is requested again on demand.
     fn evict(&mut self, _bytes: usize) -> Result<()> {
         Ok(())
     }
 
-    /// Removes the rows in memory that the rule selects, without a retraction. Called right before the barrier of a checkpoint.
-    /// Returns whether that checkpoint deletes all such rows of the table; if not, the caller sweeps it afterwards.
+    /// Removes the rows in memory that the rule selects, without a retraction. Called right before
+    /// the barrier of a checkpoint. Returns whether that checkpoint deletes all such rows of the
+    /// table; if not, the caller sweeps it afterwards.
     fn expire(&mut self, _rule: &ExpiryRule<'_>) -> Result<bool> {
         Ok(false)
     }
@@ -205,13 +220,15 @@ pub trait Operator: Send {
         Vec::new()
     }
 
-    /// Whether there is work to do without input (a backfill's snapshot). While this is true and no message is queued, the task calls `step`
-    /// until one `Emit` or `Done`. It then checks for messages, so background work never blocks a barrier.
+    /// Whether there is work to do without input (a backfill's snapshot). While this is true and no
+    /// message is queued, the task calls `step` until one `Emit` or `Done`. It then checks for
+    /// messages, so background work never blocks a barrier.
     fn has_background_work(&self) -> bool {
         false
     }
 
-    /// Whether a backfill is complete: all rows of the upstream's snapshot were emitted and changes just pass. `true` for all other operators.
+    /// Whether a backfill is complete: all rows of the upstream's snapshot were emitted and changes
+    /// just pass. `true` for all other operators.
     fn is_backfilled(&self) -> bool {
         true
     }

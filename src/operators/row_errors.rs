@@ -1,4 +1,5 @@
-//! Poison rows. An expression that fails yields NULL, and the error is recorded with the row as JSON.
+//! Poison rows. An expression that fails yields NULL, and the error is recorded with the row as
+//! JSON.
 
 use super::OpContext;
 use arrow::array::{ArrayRef, RecordBatch, StringArray};
@@ -11,7 +12,8 @@ use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Chunk, SqlState};
 use std::sync::Arc;
 
-/// Records the failed rows of a chunk. Retractions of rows that failed before are not recorded again.
+/// Records the failed rows of a chunk. Retractions of rows that failed before are not recorded
+/// again.
 pub fn record(cx: &mut OpContext, expression: &str, chunk: &Chunk, errors: &[RowError]) {
     for error in errors.iter().filter(|e| chunk.weight(e.row) > 0) {
         if cx.errors.len() > MAX_RECORDS_PER_EPOCH {
@@ -64,7 +66,8 @@ pub fn nullable(schema: &Schema) -> SchemaRef {
     ))
 }
 
-/// Arrow's JSON writer cannot format a date or timestamp that is infinite, or later than chrono's last year.
+/// Arrow's JSON writer cannot format a date or timestamp that is infinite, or later than chrono's
+/// last year.
 fn with_extreme_times_as_text(row: &RecordBatch) -> Option<RecordBatch> {
     let options = FormatOptions::default();
     let is_extreme = |column: &ArrayRef| {

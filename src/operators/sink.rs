@@ -1,7 +1,8 @@
 //! The sink log: buffers changes durably until they are delivered.
 //!
-//! Each checkpoint consolidates the changes since the last one by key and appends them in its own epoch. The target thus gets only
-//! committed changes, each logged once, and a slow target does not delay barriers. Delivered rows are deleted at the next checkpoints.
+//! Each checkpoint consolidates the changes since the last one by key and appends them in its own
+//! epoch. The target thus gets only committed changes, each logged once, and a slow target does not
+//! delay barriers. Delivered rows are deleted at the next checkpoints.
 //! The log is a singleton, so positions are totally ordered.
 
 use crate::arrivals::ArrivalTimes;
@@ -25,7 +26,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Rows of one write.
 const WRITE_BATCH_ROWS: usize = 1 << 15;
-/// Values of delivered rows that a checkpoint deletes beyond its new ones. A tombstone takes memory for every column.
+/// Values of delivered rows that a checkpoint deletes beyond its new ones. A tombstone takes memory
+/// for every column.
 const TRUNCATED_VALUES: usize = 4 << 20;
 /// How soon a truncation that is unfinished asks for a barrier.
 const TRUNCATION_PAUSE_MICROS: u64 = 250_000;
@@ -80,7 +82,8 @@ impl SinkLogProgress {
         all.push_back((position, times));
     }
 
-    /// The latest known event times that are lower bounds for all changes from `position` on. Earlier entries are discarded.
+    /// The latest known event times that are lower bounds for all changes from `position` on.
+    /// Earlier entries are discarded.
     pub fn event_times(&self, position: i64) -> Option<EventTimes> {
         let mut all = self.event_times.lock().unwrap_or_else(PoisonError::into_inner);
         let latest = all.partition_point(|(reached, _)| *reached <= position).checked_sub(1)?;
@@ -104,7 +107,8 @@ impl SinkLogProgress {
         rejected.waiting.is_empty() && rejected.recorded_in <= committed
     }
 
-    /// Takes as many records as one epoch keeps. Returns the position before which the log may be dropped.
+    /// Takes as many records as one epoch keeps. Returns the position before which the log may be
+    /// dropped.
     fn take_records(&self, epoch: Epoch, records: &mut Vec<ErrorRecord>) -> i64 {
         // Read first: a row is rejected before the position passes it.
         let delivered = self.delivered.load(Ordering::Relaxed);
@@ -282,7 +286,8 @@ impl SinkLogWriter {
             .iter()
             .any(|key| eddyline_types::key::has_variants(self.schema.field(key.column).data_type()))
         {
-            // The target may take a deleted key and a new one for equal, such as 1 day and 24 hours.
+            // The target may take a deleted key and a new one for equal, such as 1 day and 24
+            // hours.
             let (deletes, others): (Vec<_>, Vec<_>) =
                 picks.into_iter().zip(changes).partition(|(_, kind)| *kind == change::DELETE);
             (picks, changes) = deletes.into_iter().chain(others).unzip();

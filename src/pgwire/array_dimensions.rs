@@ -1,7 +1,7 @@
 //! Array parameters with more dimensions than the statement's type for them.
 //!
-//! In PostgreSQL `text[]` has any number of dimensions; here they are part of the type. Such a value is flattened if the statement
-//! ignores its dimensions, and refused otherwise.
+//! In PostgreSQL `text[]` has any number of dimensions; here they are part of the type. Such a
+//! value is flattened if the statement ignores its dimensions, and refused otherwise.
 
 use crate::encode::{WireFormat, format_of};
 use crate::message::BindMessage;
@@ -17,7 +17,8 @@ use std::sync::Arc;
 /// As in PostgreSQL.
 const MAX_DIMENSIONS: usize = 6;
 
-/// [`parameters::decode`] for arrays of any dimensions. `is_ignored` gets the number of a parameter.
+/// [`parameters::decode`] for arrays of any dimensions. `is_ignored` gets the number of a
+/// parameter.
 pub(crate) fn decode(
     bind: &BindMessage,
     oids: &[u32],
@@ -34,8 +35,14 @@ pub(crate) fn decode(
             continue;
         }
         if !is_ignored(at + 1) {
-            return Err(Error::unsupported(format!("an array of {count} dimensions is not supported in parameter ${}", at + 1))
-                .with_hint("The number of dimensions is part of an array's type: cast the parameter, as in $1::text[][]."));
+            return Err(Error::unsupported(format!(
+                "an array of {count} dimensions is not supported in parameter ${}",
+                at + 1
+            ))
+            .with_hint(
+                "The number of dimensions is part of an array's type: cast the parameter, as in \
+                 $1::text[][].",
+            ));
         }
         sent.to_mut()[at] = (dimensions(wanted)..count)
             .fold(wanted.clone(), |element, _| DataType::new_list(element, true));

@@ -1,7 +1,8 @@
-//! One connection: start-up, the message loop, the simple protocol. The extended protocol is in `extended`.
+//! One connection: start-up, the message loop, the simple protocol. The extended protocol is in
+//! `extended`.
 //!
-//! Invariant: after an error in the extended protocol everything up to Sync is skipped; every Query and every Sync is answered with exactly one
-//! ReadyForQuery.
+//! Invariant: after an error in the extended protocol everything up to Sync is skipped; every Query
+//! and every Sync is answered with exactly one ReadyForQuery.
 
 use crate::copy_in::{self, CopyDecoder};
 use crate::encode::WireFormat;
@@ -283,7 +284,8 @@ impl<C: WireSession> WireConnection<'_, C> {
         loop {
             let message = match self.wire.next(self.client.idle_timeout()).await? {
                 Ok(message) => message,
-                // A malformed body fails only its statement, by the rules of the simple or extended protocol.
+                // A malformed body fails only its statement, by the rules of the simple or extended
+                // protocol.
                 Err((b'Q', e)) => {
                     self.fail(&e);
                     self.finish().await?;
@@ -437,7 +439,8 @@ impl<C: WireSession> WireConnection<'_, C> {
 
     /// The simple protocol: all statements of a text, up to the first error.
     async fn simple(&mut self, sql: &str) -> Result<(), Disconnect> {
-        // As in Postgres, a simple query replaces the unnamed statement and ends the unnamed portal.
+        // As in Postgres, a simple query replaces the unnamed statement and ends the unnamed
+        // portal.
         self.extended.drop_unnamed();
         if let Some(outcome) = self.wire.watch(self.client.execute_cached(sql)).await? {
             match self.send_outcome(outcome).await? {

@@ -1,6 +1,7 @@
 //! The formats of COPY: text and CSV lines to columns, and rows to lines.
 //!
-//! [`CopyOptions`] selects the format. Records end at `\n` or `\r\n` outside quotes. Parse errors name their line and column.
+//! [`CopyOptions`] selects the format. Records end at `\n` or `\r\n` outside quotes. Parse errors
+//! name their line and column.
 
 use arrow::array::{Array, ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow::datatypes::{DataType, Field, Schema};
@@ -13,7 +14,8 @@ use eddyline_types::{Error, Result, SqlState};
 use std::borrow::Cow;
 use std::sync::Arc;
 
-/// So much data without a line feed has carriage returns for line ends, if it has any (classic Mac OS).
+/// So much data without a line feed has carriage returns for line ends, if it has any (classic Mac
+/// OS).
 const MAX_FIRST_LINE_BYTES: usize = 4 << 20;
 
 fn bad_copy_format(message: impl Into<String>) -> Error {

@@ -1,4 +1,5 @@
-//! COPY in Postgres' binary format: a signature, then for each row the count of its fields and each field with its length, as on the wire.
+//! COPY in Postgres' binary format: a signature, then for each row the count of its fields and each
+//! field with its length, as on the wire.
 
 use crate::encode::{ColumnEncoder, TextSettings, WireFormat};
 use crate::parameters::{BinaryDecodeError, binary, convert};
@@ -120,7 +121,8 @@ impl BinaryPosition {
     }
 }
 
-/// Reads the complete rows at the start of some data. Also returns their length. `sent`: name and type of each column.
+/// Reads the complete rows at the start of some data. Also returns their length. `sent`: name and
+/// type of each column.
 pub(crate) fn read(
     sent: &[(String, DataType)],
     encoding: ClientEncoding,

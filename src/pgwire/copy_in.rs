@@ -82,7 +82,10 @@ impl<'a> CopyDecoder<'a> {
 }
 
 fn long_record(error: Error) -> Error {
-    error.with_hint("A row does not end. Check the data for a missing quote, and the options for the right format.")
+    error.with_hint(
+        "A row does not end. Check the data for a missing quote, and the options for the right \
+         format.",
+    )
 }
 
 /// Sends the rows or an error to the session, and then waits for the client to disconnect.

@@ -1,4 +1,5 @@
-//! Result values on the wire: text as `types::value_text` prints them, binary as Postgres' send functions write them.
+//! Result values on the wire: text as `types::value_text` prints them, binary as Postgres' send
+//! functions write them.
 //!
 //! A column's type is resolved once per batch; a value is then appended with its length in front.
 
@@ -323,7 +324,8 @@ fn write_numeric(text: &str, out: &mut Vec<u8>) {
     groups.iter().for_each(|g| out.extend_from_slice(&g.to_be_bytes()));
 }
 
-/// Dimensions, whether NULLs occur, element type, then the elements. Lists of lists must be rectangular, as in Postgres.
+/// Dimensions, whether NULLs occur, element type, then the elements. Lists of lists must be
+/// rectangular, as in Postgres.
 fn write_list(
     array: &dyn Array,
     row: usize,

@@ -1,7 +1,7 @@
 //! The extended protocol: prepared statements and portals.
 //!
-//! A portal keeps the rows of its statement between Executes. Portals end with their transaction: outside a block at Sync. Both are bounded
-//! per connection.
+//! A portal keeps the rows of its statement between Executes. Portals end with their transaction:
+//! outside a block at Sync. Both are bounded per connection.
 
 use crate::connection::WireConnection;
 use crate::encode::{WireFormat, format_of};
@@ -251,7 +251,8 @@ impl<C: WireSession> WireConnection<'_, C> {
     }
 
     pub async fn execute(&mut self, name: &str, max_rows: u32) -> Result<Result<()>, Disconnect> {
-        // The portal is taken out while it runs: an error or a lost client drops it, and with it the query.
+        // The portal is taken out while it runs: an error or a lost client drops it, and with it
+        // the query.
         let Some(mut portal) = self.extended.portals.remove(name) else {
             return Box::pin(self.fetch(name, max_rows, &[])).await;
         };
@@ -348,7 +349,8 @@ impl<C: WireSession> WireConnection<'_, C> {
         }))
     }
 
-    /// SQL and the protocol share the names of cursors: a portal that a statement names is handed to the session.
+    /// SQL and the protocol share the names of cursors: a portal that a statement names is handed
+    /// to the session.
     pub async fn share_portal(
         &mut self,
         statement: &C::Statement,

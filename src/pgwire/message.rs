@@ -1,7 +1,7 @@
 //! Frontend messages: framing and bounds-checked parsing.
 //!
-//! A frame is taken from the buffer only when it is complete; its body is parsed within its own length, so a wrong count inside can
-//! neither panic nor eat the next message.
+//! A frame is taken from the buffer only when it is complete; its body is parsed within its own
+//! length, so a wrong count inside can neither panic nor eat the next message.
 
 use bytes::{Buf, Bytes, BytesMut};
 use eddyline_types::client_encoding::ClientEncoding;

@@ -1,6 +1,7 @@
 //! Bound parameters: from text or binary to Arrow arrays of one row.
 //!
-//! A value is read as the type that the client was told or has declared, then cast to the type that the statement wants.
+//! A value is read as the type that the client was told or has declared, then cast to the type that
+//! the statement wants.
 
 use crate::encode::{EPOCH_DAYS, EPOCH_MICROS, WireFormat, format_of};
 use crate::message::{BindMessage, violation};
@@ -19,7 +20,8 @@ use eddyline_types::vector::{VectorType, is_vector};
 use eddyline_types::{Error, Result, SqlState};
 use std::sync::Arc;
 
-/// The type of each parameter on the wire: what the client has declared (0: not), else what the statement wants.
+/// The type of each parameter on the wire: what the client has declared (0: not), else what the
+/// statement wants.
 pub(crate) fn wire_oids(declared: &[u32], wanted: &[DataType]) -> Vec<u32> {
     let known = |oid: &u32| *oid != 0 && *oid != PG_UNKNOWN.oid;
     wanted
@@ -79,7 +81,8 @@ fn text(text: &str, oid: u32, wanted: &DataType) -> Result<ArrayRef> {
     if oid == sql_types::oid(wanted) {
         return parse_column(wanted, &[Some(text)]);
     }
-    // The declared type decides what is valid; where it is a text, the wanted type reads it directly.
+    // The declared type decides what is valid; where it is a text, the wanted type reads it
+    // directly.
     match sql_types::from_oid(oid) {
         Some(declared) if declared != DataType::Utf8 && !same_family(&declared, wanted) => {
             convert(parse_column(&declared, &[Some(text)])?, wanted)
@@ -250,7 +253,8 @@ pub(crate) fn binary(
             Arc::new(FixedSizeBinaryArray::try_from_iter(std::iter::once(bytes))?)
         }
         PG_JSONB | PG_JSON => {
-            // Only `jsonb` has this version byte. COPY knows a column by its storage, which the two share in older tables.
+            // Only `jsonb` has this version byte. COPY knows a column by its storage, which the two
+            // share in older tables.
             let text = value.strip_prefix(&[1]).unwrap_or(value);
             parse_column(
                 if *known == PG_JSON { &JSON } else { &JSONB },
@@ -263,9 +267,10 @@ pub(crate) fn binary(
             of.check(&elements).map(|()| of.column([Some(elements)]))?
         }
         PG_RECORD => {
-            return Err(
-                Error::unsupported("input of anonymous composite types is not implemented").into()
-            );
+            return Err(Error::unsupported(
+                "input of anonymous composite types is not implemented",
+            )
+            .into());
         }
         _ => string(value, encoding)?,
     })

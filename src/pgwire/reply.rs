@@ -121,7 +121,8 @@ impl ReplyBuffer {
         self.message(b'Z', |b| b.push(byte));
     }
 
-    /// A message without a body: ParseComplete `1`, BindComplete `2`, CloseComplete `3`, NoData `n`, PortalSuspended `s`, EmptyQueryResponse `I`.
+    /// A message without a body: ParseComplete `1`, BindComplete `2`, CloseComplete `3`, NoData
+    /// `n`, PortalSuspended `s`, EmptyQueryResponse `I`.
     pub fn bare(&mut self, kind: u8) {
         self.message(kind, |_| ());
     }

@@ -38,8 +38,9 @@ impl PgwireServer {
     }
 }
 
-/// Listens on an address (`127.0.0.1:4566`) and serves Postgres clients until `shutdown` completes; then idle clients are told (57P01), statements end,
-/// and after some seconds the rest is cut off. Error: the address cannot be listened on.
+/// Listens on an address (`127.0.0.1:4566`) and serves Postgres clients until `shutdown` completes;
+/// then idle clients are told (57P01), statements end, and after some seconds the rest is cut off.
+/// Error: the address cannot be listened on.
 pub fn serve<'a>(
     address: &'a str,
     frontend: Frontend,

@@ -1,4 +1,5 @@
-//! The interface to the session crate, as traits so that connections can be tested without an engine.
+//! The interface to the session crate, as traits so that connections can be tested without an
+//! engine.
 
 use crate::encode::TextSettings;
 use arrow::array::ArrayRef;

@@ -35,7 +35,8 @@ const UNCHARGED_BYTES: usize = 32 << 10;
 const READ_AHEAD_BYTES: usize = 1 << 20;
 /// Time allowed for sending the final error.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A client that reads nothing for this long is disconnected: it keeps a query running and pins old rows in the store.
+/// A client that reads nothing for this long is disconnected: it keeps a query running and pins old
+/// rows in the store.
 const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 300 });
 
 /// Why a connection ends.
@@ -70,7 +71,8 @@ impl ReceiveBuffer {
 
     /// Releases the memory of the previous message.
     fn next_message(&mut self) {
-        // A large pipelined remainder stays in place and charged, to avoid copying it for each message.
+        // A large pipelined remainder stays in place and charged, to avoid copying it for each
+        // message.
         let is_little = self.buffer.len() <= UNCHARGED_BYTES;
         if let Some(held) = self.held.as_mut().filter(|held| is_little && held.bytes() > 0) {
             // Otherwise the remainder would pin the large message's allocation.
@@ -282,7 +284,8 @@ impl WireStream {
         }
     }
 
-    /// Sends rows of a stream until it ends or `limit` rows were sent; `rest` keeps what is left of a batch. `true`: the stream has ended.
+    /// Sends rows of a stream until it ends or `limit` rows were sent; `rest` keeps what is left of
+    /// a batch. `true`: the stream has ended.
     pub async fn send_rows(
         &mut self,
         rows: &mut PortalRows,
@@ -309,7 +312,8 @@ impl WireStream {
             if left == 0 && limit.is_some() {
                 return Ok(Ok(false));
             }
-            // Take what is ready without looking at the socket: a small result needs no system call for it.
+            // Take what is ready without looking at the socket: a small result needs no system call
+            // for it.
             let next = match rows.stream.next().now_or_never() {
                 Some(next) => next,
                 None => {

@@ -14,7 +14,8 @@ pub struct JobOptions {
     pub is_background: bool,
     /// Rows per second from each table that it scans; 0 pauses the scans.
     pub backfill_rate_limit: Option<u64>,
-    /// Its sources wait until this time, in Unix milliseconds, so that a replacement can reach their offsets.
+    /// Its sources wait until this time, in Unix milliseconds, so that a replacement can reach
+    /// their offsets.
     pub sources_paused_until_ms: u64,
 }
 

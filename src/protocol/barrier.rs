@@ -8,28 +8,31 @@ use std::sync::Arc;
 /// Whether the epoch's state becomes durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BarrierKind {
-    /// The first barrier that a shard sees: it has loaded its state as of `prev` and starts with the next epoch.
-    /// Nothing is emitted or written for it.
+    /// The first barrier that a shard sees: it has loaded its state as of `prev` and starts with
+    /// the next epoch. Nothing is emitted or written for it.
     Initial,
-    /// Results become visible; nothing is uploaded. Operators write only what readers see (materialized tables).
+    /// Results become visible; nothing is uploaded. Operators write only what readers see
+    /// (materialized tables).
     Plain,
     /// State of all operators is written at this epoch and uploaded.
     Checkpoint,
-    /// Ends one part of a large commit. Operators write their state, which may go to temporary files. Nothing becomes visible or durable,
-    /// and no watermark advances. Needs codec version 19.
+    /// Ends one part of a large commit. Operators write their state, which may go to temporary
+    /// files. Nothing becomes visible or durable, and no watermark advances. Needs codec
+    /// version 19.
     Spill,
 }
 
 /// A change of the graph that takes effect at a barrier, everywhere at the same epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BarrierMutation {
-    /// Attach edges to running fragments. The sender adds the edge first and then sends this barrier over it too, so
-    /// the barrier is the first message on a new edge.
+    /// Attach edges to running fragments. The sender adds the edge first and then sends this
+    /// barrier over it too, so the barrier is the first message on a new edge.
     Attach {
         /// Edges from running fragments to new ones.
         edges: Vec<Edge>,
     },
-    /// The jobs end: their shards stop after passing the barrier on; senders remove edges to them after sending it.
+    /// The jobs end: their shards stop after passing the barrier on; senders remove edges to them
+    /// after sending it.
     Drop {
         /// All jobs that end (a cascade ends together).
         jobs: Vec<JobId>,

@@ -1,4 +1,5 @@
-//! The catalog of relations, jobs and roles. Replicated by Raft, read everywhere as an immutable snapshot.
+//! The catalog of relations, jobs and roles. Replicated by Raft, read everywhere as an immutable
+//! snapshot.
 
 mod change;
 mod dependencies;
@@ -62,10 +63,12 @@ pub struct ColumnDef {
     /// GENERATED .. AS IDENTITY; its default is the next number of a sequence.
     #[serde(deserialize_with = "crate::codec::since::<3, _, _>")]
     pub identity: Option<IdentityGeneration>,
-    /// SET NOT NULL: new writes reject NULL. The column stays `nullable`, because existing plans may still see one.
+    /// SET NOT NULL: new writes reject NULL. The column stays `nullable`, because existing plans
+    /// may still see one.
     #[serde(deserialize_with = "crate::codec::since::<4, _, _>")]
     pub required: bool,
-    /// Earlier names, ascending by ID. When a relation with a smaller ID was created, the column had that name, or (`None`) did not exist.
+    /// Earlier names, ascending by ID. When a relation with a smaller ID was created, the column
+    /// had that name, or (`None`) did not exist.
     #[serde(deserialize_with = "crate::codec::since::<4, _, _>")]
     pub history: Vec<(ObjectId, Option<String>)>,
     /// Details of the declared type beyond `data_type` and `length`.
@@ -74,7 +77,8 @@ pub struct ColumnDef {
         serialize_with = "crate::codec::added_in::<12, _, _>"
     )]
     pub declared: Option<Arc<crate::declared_type::DeclaredType>>,
-    /// Set if ADD COLUMN gave existing rows a value: its SQL text, which is empty unless it was a default. Older snapshots read it.
+    /// Set if ADD COLUMN gave existing rows a value: its SQL text, which is empty unless it was a
+    /// default. Older snapshots read it.
     #[serde(
         deserialize_with = "crate::codec::since::<17, _, _>",
         serialize_with = "crate::codec::added_in::<17, _, _>"
@@ -86,19 +90,22 @@ pub struct ColumnDef {
         serialize_with = "crate::codec::added_in::<19, _, _>"
     )]
     pub initial_default: Option<String>,
-    /// When a column with an initial default was committed, in Unix milliseconds. Time travel reads NULL before that.
+    /// When a column with an initial default was committed, in Unix milliseconds. Time travel reads
+    /// NULL before that.
     #[serde(
         deserialize_with = "crate::codec::since::<19, _, _>",
         serialize_with = "crate::codec::added_in::<19, _, _>"
     )]
     pub added_ms: u64,
-    /// The built-in type of its values or elements, where the other fields do not imply it. Read it through [`ColumnDef::sql_type`].
+    /// The built-in type of its values or elements, where the other fields do not imply it. Read it
+    /// through [`ColumnDef::sql_type`].
     #[serde(
         deserialize_with = "crate::codec::since::<20, _, _>",
         serialize_with = "crate::codec::added_in::<20, _, _>"
     )]
     pub scalar_type: Option<eddyline_types::SqlType>,
-    /// In the relation's key, equal values such as `1.0` and `1.00` are one. Columns of earlier releases tell them apart.
+    /// In the relation's key, equal values such as `1.0` and `1.00` are one. Columns of earlier
+    /// releases tell them apart.
     #[serde(
         deserialize_with = "crate::codec::since::<21, _, _>",
         serialize_with = "crate::codec::added_in::<21, _, _>"
@@ -192,7 +199,8 @@ impl ColumnDef {
 pub struct IndexDef {
     /// The table or materialized view.
     pub table: ObjectId,
-    /// Positions of the columns that it is ordered by; none in an expression index or a partial one.
+    /// Positions of the columns that it is ordered by; none in an expression index or a partial
+    /// one.
     pub columns: Vec<usize>,
     /// Expressions, a predicate, uniqueness.
     #[serde(
@@ -267,12 +275,14 @@ pub struct ConnectorSpec {
     pub encode: String,
     /// Options after ENCODE: `header`, `delimiter`, `null`, ...
     pub encode_options: BTreeMap<String, String>,
-    /// The columns that the connector fills (row id and generated columns are not among them); of a sink, those that it takes.
+    /// The columns that the connector fills (row id and generated columns are not among them); of a
+    /// sink, those that it takes.
     pub columns: Vec<ColumnDef>,
     /// Positions of the primary key among them; empty for sources and for tables without one.
     #[serde(deserialize_with = "crate::codec::since::<2, _, _>")]
     pub key: Vec<usize>,
-    /// The relation has a watermark: its readers report each split's progress, also while nothing arrives.
+    /// The relation has a watermark: its readers report each split's progress, also while nothing
+    /// arrives.
     #[serde(
         deserialize_with = "crate::codec::since::<13, _, _>",
         serialize_with = "crate::codec::added_in::<13, _, _>"
@@ -503,10 +513,12 @@ pub struct Catalog {
     /// ALTER DEFAULT PRIVILEGES: the ACLs of future objects.
     #[serde(deserialize_with = "crate::codec::since::<9, _, _>")]
     pub default_privileges: BTreeMap<DefaultPrivilege, Acl>,
-    /// Relations with a change feed, and until when their changes are retained, in Unix milliseconds.
+    /// Relations with a change feed, and until when their changes are retained, in Unix
+    /// milliseconds.
     #[serde(deserialize_with = "crate::codec::since::<10, _, _>")]
     pub followed: BTreeMap<ObjectId, u64>,
-    /// Sources that are applying one transaction over several epochs. Queries and sinks over their tables wait.
+    /// Sources that are applying one transaction over several epochs. Queries and sinks over their
+    /// tables wait.
     #[serde(
         deserialize_with = "crate::codec::since::<14, _, _>",
         serialize_with = "crate::codec::added_in::<14, _, _>"
@@ -530,7 +542,8 @@ pub struct Catalog {
         serialize_with = "crate::codec::added_in::<15, _, _>"
     )]
     pub notifications: NotificationLog,
-    /// The codec version that all nodes read, which decides what new plans may contain. 0 before version 16.
+    /// The codec version that all nodes read, which decides what new plans may contain. 0 before
+    /// version 16.
     #[serde(
         deserialize_with = "crate::codec::since::<16, _, _>",
         serialize_with = "crate::codec::added_in::<16, _, _>"
@@ -542,7 +555,8 @@ pub struct Catalog {
         serialize_with = "crate::codec::added_in::<18, _, _>"
     )]
     pub forks: Vec<Arc<crate::timeline::TimelineFork>>,
-    /// Replaced tables and materialized views, by their IDs, while statements or change feeds may read them.
+    /// Replaced tables and materialized views, by their IDs, while statements or change feeds may
+    /// read them.
     #[serde(
         deserialize_with = "crate::codec::since::<19, _, _>",
         serialize_with = "crate::codec::added_in::<19, _, _>"
@@ -572,7 +586,8 @@ impl Catalog {
         self.find_any(schema_name, name).filter(|r| self.is_visible(r.id))
     }
 
-    /// A visible relation by its name in a text, as `regclass` reads it: `orders`, `"Orders"`, `sales.orders`.
+    /// A visible relation by its name in a text, as `regclass` reads it: `orders`, `"Orders"`,
+    /// `sales.orders`.
     pub fn named(&self, text: &str, search_path: &[String]) -> Option<&Arc<Relation>> {
         let (mut parts, mut is_quoted) = (vec![String::new()], false);
         let mut chars = text.trim().chars().peekable();

@@ -1,6 +1,7 @@
 //! Change data capture: what the source's reader, the tables' operators and the catalog share.
 //!
-//! A source has one job with one shard. Its stream has a row for each packet of changes, addressed to one captured table, whose job decodes it.
+//! A source has one job with one shard. Its stream has a row for each packet of changes, addressed
+//! to one captured table, whose job decodes it.
 //! All these jobs are in one domain, and the source lets no barrier pass inside a transaction.
 
 use crate::{Catalog, ColumnDef, ConnectorSpec, Relation};
@@ -18,7 +19,8 @@ pub const POSTGRES_CDC: &str = "postgres-cdc";
 pub const MYSQL_CDC: &str = "mysql-cdc";
 /// The connector of MongoDB sources.
 pub const MONGODB_CDC: &str = "mongodb-cdc";
-/// The connector of `CREATE TABLE .. FROM source`. The source is the only relation that such a table depends on.
+/// The connector of `CREATE TABLE .. FROM source`. The source is the only relation that such a
+/// table depends on.
 pub const CDC_TABLE: &str = "cdc-table";
 /// Its option with the name of the table at the source.
 pub const SOURCE_TABLE: &str = "table.name";
@@ -26,7 +28,8 @@ pub const SOURCE_TABLE: &str = "table.name";
 pub const SNAPSHOT_REQUEST: &str = "snapshot.request";
 /// Its option with the ID of the table that it was rewritten from.
 pub const REWRITE_OF: &str = "rewrite.of";
-/// Its option that says whether that rewrite converted the rows. Otherwise a snapshot fills the table before the swap.
+/// Its option that says whether that rewrite converted the rows. Otherwise a snapshot fills the
+/// table before the swap.
 pub const REWRITE_CONVERTED: &str = "rewrite.converted";
 /// Its option that makes it an append-only table of change events.
 pub const EVENTS: &str = "events";
@@ -47,7 +50,8 @@ pub const EVENT_COLUMNS: [(&str, &str); 6] = [
 pub const REJECTED_VALUE_MARK: [u8; 16] = [0xff; 16];
 /// The option of sources, tables and sinks for following schema changes.
 pub const AUTO_SCHEMA_CHANGE: &str = "auto.schema.change";
-/// The hidden key of a captured table without one: 16 bytes of the row's digest, then which of the equal rows it is.
+/// The hidden key of a captured table without one: 16 bytes of the row's digest, then which of the
+/// equal rows it is.
 pub const ROW_KEY: &str = "_row_key";
 /// The split whose offset is the position in the log, and whose end is a [`CdcLogStatus`] as JSON.
 pub const LOG_SPLIT: &str = "log";
@@ -101,9 +105,10 @@ impl Catalog {
     }
 }
 
-/// The columns of a source's stream: an [`CdcEnvelope`] and a packet of `eddyline_formats::changes`.
-/// An empty packet asks for the sweep: rows that were not seen in the envelope's generation are deleted.
-/// A packet without records says that a snapshot of the whole table begins.
+/// The columns of a source's stream: an [`CdcEnvelope`] and a packet of
+/// `eddyline_formats::changes`. An empty packet asks for the sweep: rows that were not seen in the
+/// envelope's generation are deleted. A packet without records says that a snapshot of the whole
+/// table begins.
 pub fn stream_columns() -> Vec<ColumnDef> {
     let columns = [
         ("table", DataType::Int64),

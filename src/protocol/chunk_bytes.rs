@@ -10,7 +10,8 @@ use arrow::ipc::writer::StreamWriter;
 use eddyline_types::{Chunk, Error, ObjectId, Result};
 use std::sync::Arc;
 
-/// Name of the weights column. A clash with a plan's column is harmless, because only its position counts.
+/// Name of the weights column. A clash with a plan's column is harmless, because only its position
+/// counts.
 const WEIGHTS: &str = "\u{1}weights";
 
 /// Appends a chunk's bytes.

@@ -1,10 +1,12 @@
 //! Serialization for the Raft log and snapshots: one version byte, then bincode.
 //!
-//! A new field declares its first version with [`since`]; older records are read with the field's default.
-//! A value is written in the oldest version that can hold it (see [`added_in`]), so nodes of the previous release read everything until meta
-//! enables a newer version, which it does when every node's handshake has announced it.
+//! A new field declares its first version with [`since`]; older records are read with the field's
+//! default. A value is written in the oldest version that can hold it (see [`added_in`]), so nodes
+//! of the previous release read everything until meta enables a newer version, which it does when
+//! every node's handshake has announced it.
 //!
-//! bincode 2 is no longer maintained: it is used in this one module only, so that it can be replaced by a version bump.
+//! bincode 2 is no longer maintained: it is used in this one module only, so that it can be
+//! replaced by a version bump.
 
 use arrow::datatypes::DataType;
 use eddyline_types::nested::has_leaf;
@@ -20,23 +22,30 @@ pub const VERSION: u8 = 26;
 pub const PACKED: u8 = 16;
 /// From this version on, each database has its own privileges and default privileges.
 pub const DATABASE_PRIVILEGES: u8 = 17;
-/// From this version on, small checkpoints travel in the Raft log, and a barrier skips the jobs that have not changed.
+/// From this version on, small checkpoints travel in the Raft log, and a barrier skips the jobs
+/// that have not changed.
 pub const INCREMENTAL_COMMITS: u8 = 17;
 /// From this version on, SSTs have column groups and sizes per table.
 pub const COLUMN_GROUPS: u8 = 18;
-/// From this version on, nodes serve compactions, cache refills and store statistics, and VACUUM FULL goes through meta.
+/// From this version on, nodes serve compactions, cache refills and store statistics, and VACUUM
+/// FULL goes through meta.
 pub const DISTRIBUTED_COMPACTION: u8 = 18;
 /// From this version on, backups have their time, and the catalog records restores.
 pub const TIMELINES: u8 = 18;
-/// From this version on, definitions have bound inputs, dependents survive a replacement, and backfills resume.
+/// From this version on, definitions have bound inputs, dependents survive a replacement, and
+/// backfills resume.
 pub const ONLINE_CHANGES: u8 = 19;
-/// From this version on, a column keeps a type that shares its storage with another, such as `varchar` or `json`.
+/// From this version on, a column keeps a type that shares its storage with another, such as
+/// `varchar` or `json`.
 pub const SCALAR_TYPES: u8 = 20;
-/// From this version on, `numeric` has a scale per value, `json` keeps its text, keys use SQL equality, and `timetz` and ranges exist.
+/// From this version on, `numeric` has a scale per value, `json` keeps its text, keys use SQL
+/// equality, and `timetz` and ranges exist.
 pub const EXTENDED_TYPES: u8 = 21;
-/// From this version on, domains exist, objects move between schemas, and plans may pad arrays of `char(n)`.
+/// From this version on, domains exist, objects move between schemas, and plans may pad arrays of
+/// `char(n)`.
 pub const DOMAINS: u8 = 22;
-/// From this version on, a table may be distributed by a prefix of its primary key, and SSTs have zone maps.
+/// From this version on, a table may be distributed by a prefix of its primary key, and SSTs have
+/// zone maps.
 pub const PREFIX_DISTRIBUTION: u8 = 23;
 /// From this version on, `tsvector`, `tsquery` and GIN indexes exist.
 pub const TEXT_SEARCH: u8 = 24;
@@ -61,7 +70,8 @@ pub(crate) fn reading() -> u8 {
     READING.get()
 }
 
-/// For `#[serde(serialize_with = "...")]`, beside [`since`]: the field needs version `FIRST` unless it has its default value.
+/// For `#[serde(serialize_with = "...")]`, beside [`since`]: the field needs version `FIRST` unless
+/// it has its default value.
 pub fn added_in<const FIRST: u8, T, S>(
     value: &T,
     serializer: S,
@@ -106,7 +116,8 @@ fn require_type(of: &DataType) {
     }
 }
 
-/// For `#[serde(serialize_with = "...")]`: a type, which may need [`EXTENDED_TYPES`] or a later version.
+/// For `#[serde(serialize_with = "...")]`: a type, which may need [`EXTENDED_TYPES`] or a later
+/// version.
 pub fn data_type<S: Serializer>(
     of: &DataType,
     serializer: S,
@@ -137,7 +148,8 @@ pub fn expression<S: Serializer>(
     }
 }
 
-/// The error for a file that cannot be decoded: it is damaged, unless the reason says that it is [`NEWER`].
+/// The error for a file that cannot be decoded: it is damaged, unless the reason says that it is
+/// [`NEWER`].
 pub fn unreadable(what: impl std::fmt::Display, reason: impl std::fmt::Display) -> Error {
     let reason = reason.to_string();
     if reason.contains(NEWER) {
@@ -156,7 +168,8 @@ where
     if READING.get() < FIRST { Ok(T::default()) } else { T::deserialize(deserializer) }
 }
 
-/// For `#[serde(with = "...")]`: copies a `Vec<u8>` at once instead of byte by byte. The encoding is the same.
+/// For `#[serde(with = "...")]`: copies a `Vec<u8>` at once instead of byte by byte. The encoding
+/// is the same.
 pub mod byte_string {
     use serde::{Deserializer, Serializer};
 
@@ -184,7 +197,8 @@ pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>> {
     }
 }
 
-/// Decodes a value; trailing bytes, an unknown version or malformed bytes are an error of kind `Corruption`.
+/// Decodes a value; trailing bytes, an unknown version or malformed bytes are an error of kind
+/// `Corruption`.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     let (version, rest) = bytes.split_first().ok_or_else(|| Error::corruption("empty record"))?;
     match *version {

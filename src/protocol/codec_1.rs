@@ -1,4 +1,5 @@
-//! Reading codec version 1 (release 7d7718c), where two enums of plans numbered their variants differently.
+//! Reading codec version 1 (release 7d7718c), where two enums of plans numbered their variants
+//! differently.
 
 use crate::codec::{reading, since};
 use crate::plan::{AggNode, JoinNode, MaterializeNode, SinkNode};
@@ -59,7 +60,8 @@ pub(crate) fn node_kind<'de, D: Deserializer<'de>>(
     })
 }
 
-/// See [`crate::Relation::needs_migration`]. The flag is stored, because a snapshot may be written before the migration commits.
+/// See [`crate::Relation::needs_migration`]. The flag is stored, because a snapshot may be written
+/// before the migration commits.
 pub(crate) fn needs_migration<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<bool, D::Error> {

@@ -1,4 +1,5 @@
-//! What the planner and the operators need to know of connectors. Everything else is in the registry of `eddyline_connect`.
+//! What the planner and the operators need to know of connectors. Everything else is in the
+//! registry of `eddyline_connect`.
 
 pub mod options;
 pub mod scan;
@@ -8,25 +9,29 @@ use crate::{ColumnDef, ConnectorSpec, Relation};
 use arrow::datatypes::DataType;
 use eddyline_types::ObjectId;
 
-/// What a row that a source reads does to its table. It travels as the row's weight, which a base table does not multiply.
+/// What a row that a source reads does to its table. It travels as the row's weight, which a base
+/// table does not multiply.
 pub mod action {
     /// Inserts the row, or replaces the one with its key.
     pub const PUT: i64 = 1;
     /// Deletes the row with its key.
     pub const DELETE: i64 = -1;
-    /// The same, and the next row is its new version under another key: that one keeps values of this one.
+    /// The same, and the next row is its new version under another key: that one keeps values of
+    /// this one.
     pub const MOVE: i64 = -2;
     /// Deletes all rows. It is the last row of its batch, and is sent to every shard.
     pub const TRUNCATE: i64 = i64::MIN;
     /// Columns that [`keeping`] can name.
     pub const KEPT_COLUMNS: usize = 62;
 
-    /// Like [`PUT`], but some columns keep their stored values. Bit `n` is the n-th of [`crate::ConnectorSpec::keepable_columns`].
+    /// Like [`PUT`], but some columns keep their stored values. Bit `n` is the n-th of
+    /// [`crate::ConnectorSpec::keepable_columns`].
     pub fn keeping(columns: u64) -> i64 {
         (columns << 1 | 1) as i64
     }
 
-    /// An action of [`keeping`] that is dropped without an error if there is no row to keep values of. Others stay as they are.
+    /// An action of [`keeping`] that is dropped without an error if there is no row to keep values
+    /// of. Others stay as they are.
     pub fn optional(action: i64) -> i64 {
         if kept(action) == 0 { action } else { action & !1 }
     }
@@ -39,8 +44,8 @@ pub mod action {
     /// Columns that one action of [`also_keeping`] covers.
     pub const KEPT_GROUP: usize = 48;
 
-    /// A row without values, which names further columns that the [`PUT`] before it keeps. Bit `n` is the connector's column
-    /// `group * KEPT_GROUP + n`.
+    /// A row without values, which names further columns that the [`PUT`] before it keeps. Bit `n`
+    /// is the connector's column `group * KEPT_GROUP + n`.
     pub fn also_keeping(group: usize, columns: u64, is_optional: bool) -> i64 {
         MOVE - (((group as u64) << KEPT_GROUP | columns) << 1 | u64::from(is_optional)) as i64
     }
@@ -67,7 +72,8 @@ pub mod action {
 pub const ICEBERG: &str = "iceberg";
 /// The connector of `CREATE SINK .. INTO`.
 pub const TABLE_SINK: &str = "table";
-/// Its options: the ID of the table, and the positions of the columns that the sink's columns go to, with commas between them.
+/// Its options: the ID of the table, and the positions of the columns that the sink's columns go
+/// to, with commas between them.
 pub const TABLE_OPTIONS: [&str; 2] = ["table.id", "table.columns"];
 
 impl Relation {
@@ -94,7 +100,8 @@ impl ConnectorSpec {
             .contains(&self.connector.as_str())
     }
 
-    /// Whether a sink takes `type` in place of FORMAT, and upserts by default if it has a `primary_key`.
+    /// Whether a sink takes `type` in place of FORMAT, and upserts by default if it has a
+    /// `primary_key`.
     pub fn has_native_format(&self) -> bool {
         [ICEBERG, "clickhouse"].contains(&self.connector.as_str()) || self.writes_documents()
     }
@@ -104,7 +111,8 @@ impl ConnectorSpec {
         ["opensearch", "elasticsearch"].contains(&self.connector.as_str())
     }
 
-    /// Whether a source acknowledges its messages, after which the broker cannot deliver them again.
+    /// Whether a source acknowledges its messages, after which the broker cannot deliver them
+    /// again.
     pub fn acknowledges(&self) -> bool {
         let has_policy = self
             .options
@@ -150,7 +158,8 @@ impl ConnectorSpec {
         self.connector == "blackhole"
     }
 
-    /// Columns that a change event may leave out as unchanged, with their positions: those whose values can be large.
+    /// Columns that a change event may leave out as unchanged, with their positions: those whose
+    /// values can be large.
     pub fn keepable_columns(&self) -> impl Iterator<Item = (usize, &ColumnDef)> {
         let is_large = |of: &DataType| {
             of.is_nested()

@@ -14,7 +14,8 @@ use std::sync::Arc;
 pub struct TableConstraints {
     /// The primary key's name; `None`: `<table>_pkey`.
     pub key_name: Option<String>,
-    /// What an INSERT does with an existing primary key; `None`: what the setting `on_duplicate_key` says.
+    /// What an INSERT does with an existing primary key; `None`: what the setting
+    /// `on_duplicate_key` says.
     pub on_duplicate: Option<OnDuplicate>,
     pub checks: Vec<CheckConstraint>,
     pub foreign_keys: Vec<ForeignKey>,
@@ -215,7 +216,8 @@ impl IndexDef {
         }
     }
 
-    /// Whether it has all rows and columns of its table, so that queries can read it instead. Any other has its keys, then the table's key.
+    /// Whether it has all rows and columns of its table, so that queries can read it instead. Any
+    /// other has its keys, then the table's key.
     pub fn is_covering(&self) -> bool {
         !self.columns.is_empty()
     }
@@ -276,14 +278,16 @@ impl Relation {
     }
 }
 
-/// In a key of [`Catalog::comments`], before a constraint's name; alone for a table's primary key and an index's constraint.
+/// In a key of [`Catalog::comments`], before a constraint's name; alone for a table's primary key
+/// and an index's constraint.
 const CONSTRAINT_MARK: char = '\0';
 
 /// How the name of a retired index begins.
 const RETIRED: &str = "eddy_retired_index_";
 
 impl Relation {
-    /// Whether it is an index that was dropped or rebuilt while joins read it. It serves nothing else, and goes with the last of them.
+    /// Whether it is an index that was dropped or rebuilt while joins read it. It serves nothing
+    /// else, and goes with the last of them.
     pub fn is_retired(&self) -> bool {
         self.index.is_some() && self.name.starts_with(RETIRED)
     }

@@ -1,26 +1,36 @@
-//! The control protocol between meta, which coordinates, and the executor, which runs a node's shards.
+//! The control protocol between meta, which coordinates, and the executor, which runs a node's
+//! shards.
 //!
 //! Protocol, from meta's side, for one domain:
-//! 1. `build` the shards of its jobs; each loads its state as of the committed epoch and waits for its first barrier.
-//! 2. `inject` barriers: the first is `Initial`, then `Plain` and `Checkpoint`, in increasing epochs; several may be in flight.
-//! 3. The executor answers every injected barrier with `Collected` once, in order; after a `Checkpoint` it uploads what
-//!    the epoch and those before it wrote, and answers `Uploaded`, in order. Meta then commits through Raft and hands the new
-//!    version to the store.
-//! 4. On any failure of a shard the executor answers `Failed` once per build and sends nothing more for that domain's attempt; meta then calls
-//!    `reset` for all its jobs (which ends their shards and forgets their uncommitted writes) and starts at 1.
+//! 1. `build` the shards of its jobs; each loads its state as of the committed epoch and waits for
+//!    its first barrier.
+//! 2. `inject` barriers: the first is `Initial`, then `Plain` and `Checkpoint`, in increasing
+//!    epochs; several may be in flight.
+//! 3. The executor answers every injected barrier with `Collected` once, in order; after a
+//!    `Checkpoint` it uploads what the epoch and those before it wrote, and answers `Uploaded`, in
+//!    order. Meta then commits through Raft and hands the new version to the store.
+//! 4. On any failure of a shard the executor answers `Failed` once per build and sends nothing more
+//!    for that domain's attempt; meta then calls `reset` for all its jobs (which ends their shards
+//!    and forgets their uncommitted writes) and starts at 1.
 //!
-//! A barrier may skip jobs, but never a reader of a job that it includes. So a job emits rows between two barriers only if it was reported
-//! `awake` with the first; otherwise its input waits for the barrier that `Wake` or `Write` asks for.
+//! A barrier may skip jobs, but never a reader of a job that it includes. So a job emits rows
+//! between two barriers only if it was reported `awake` with the first; otherwise its input waits
+//! for the barrier that `Wake` or `Write` asks for.
 //!
-//! New jobs join a running domain with `build` (their shards wait), then a barrier with `BarrierMutation::Attach`, which reaches them over
-//! the new edges or, for shards without an attached input, by injection. Jobs leave with `BarrierMutation::Drop`.
-//! `attempt` numbers the builds (unique over all domains and leaders: its upper half is the leader's term): events of an earlier attempt are ignored.
+//! New jobs join a running domain with `build` (their shards wait), then a barrier with
+//! `BarrierMutation::Attach`, which reaches them over the new edges or, for shards without an
+//! attached input, by injection. Jobs leave with `BarrierMutation::Drop`.
+//! `attempt` numbers the builds (unique over all domains and leaders: its upper half is the
+//! leader's term): events of an earlier attempt are ignored.
 //!
-//! In a cluster every node has an executor. Meta tells each what concerns its shards; a barrier is collected, and a checkpoint uploaded, when all have said so.
+//! In a cluster every node has an executor. Meta tells each what concerns its shards; a barrier is
+//! collected, and a checkpoint uploaded, when all have said so.
 //!
-//! Domains merge when a job reads several of them and split when a job leaves; both happen only while no barrier is in flight and without
-//! a rebuild. So the domain and the attempt of an `inject` may differ from those of a job's `build`: events about a barrier echo its
-//! `inject`, and `Failed` names whichever of the two the executor knows. After a merge `Barrier::prev` is the newest of the merged domains.
+//! Domains merge when a job reads several of them and split when a job leaves; both happen only
+//! while no barrier is in flight and without a rebuild. So the domain and the attempt of an
+//! `inject` may differ from those of a job's `build`: events about a barrier echo its `inject`, and
+//! `Failed` names whichever of the two the executor knows. After a merge `Barrier::prev` is the
+//! newest of the merged domains.
 
 use crate::barrier::Barrier;
 use crate::catalog::Job;
@@ -44,7 +54,8 @@ pub struct BuildRequest {
     /// Identifies this build in later events.
     pub attempt: u64,
     pub jobs: Vec<BuildJob>,
-    /// All shards of these jobs, those of other nodes included, and of the fragments that feed them.
+    /// All shards of these jobs, those of other nodes included, and of the fragments that feed
+    /// them.
     pub places: ShardPlacement,
     /// State is in this version of the store and later ones.
     pub version: u64,
@@ -56,7 +67,8 @@ pub struct BuildJob {
     pub job: Arc<Job>,
     /// Read state at this epoch; `Epoch::ZERO`: the job is new and has none.
     pub state_epoch: Epoch,
-    /// Changes with every rollback of the job: an epoch counts only together with the generation in which it was handed out.
+    /// Changes with every rollback of the job: an epoch counts only together with the generation in
+    /// which it was handed out.
     pub generation: u64,
     /// To be processed right after the first barrier.
     #[serde(
@@ -99,8 +111,8 @@ pub enum ExecutorEvent {
         /// To be committed through Raft: new files and the committed epochs of the domain's tables.
         delta: VersionDelta,
     },
-    /// A checkpoint upload failed because the object store is unavailable or full. It is retried until it succeeds or its shards are reset, and
-    /// this is sent for every attempt.
+    /// A checkpoint upload failed because the object store is unavailable or full. It is retried
+    /// until it succeeds or its shards are reset, and this is sent for every attempt.
     Stalled {
         domain: DomainId,
         /// Echo of the inject call.
@@ -130,8 +142,9 @@ pub enum ExecutorEvent {
         )]
         after: Option<Epoch>,
     },
-    /// An operator of a job that reads other jobs failed. Its shard still passes barriers, so the domain can continue without the job;
-    /// nothing that the job writes from now on may be committed. Sent before the next `Collected`. Needs codec version 11.
+    /// An operator of a job that reads other jobs failed. Its shard still passes barriers, so the
+    /// domain can continue without the job; nothing that the job writes from now on may be
+    /// committed. Sent before the next `Collected`. Needs codec version 11.
     OperatorFailed {
         domain: DomainId,
         /// Echo of the inject or build call.
@@ -142,7 +155,8 @@ pub enum ExecutorEvent {
         operator: String,
         error: Error,
     },
-    /// A transaction's rows wait for a barrier that includes all its tables. Needs codec version 17.
+    /// A transaction's rows wait for a barrier that includes all its tables. Needs codec
+    /// version 17.
     Write {
         jobs: Vec<JobId>,
         /// The last barrier before the rows.
@@ -176,41 +190,46 @@ impl ExecutorEvent {
 /// The node's actors, as meta sees them.
 #[async_trait]
 pub trait ShardExecutor: Send + Sync + 'static {
-    /// Creates those shards of jobs that are placed here; returns when all have loaded their state. An error leaves none of them behind.
+    /// Creates those shards of jobs that are placed here; returns when all have loaded their state.
+    /// An error leaves none of them behind.
     async fn build(&self, build: BuildRequest) -> Result<()>;
 
-    /// Sends a barrier into the jobs of a domain: to every source and DML shard, and (for `Initial` and `Attach`) it reaches the rest over edges.
-    /// Never waits; answered by events.
+    /// Sends a barrier into the jobs of a domain: to every source and DML shard, and (for `Initial`
+    /// and `Attach`) it reaches the rest over edges. Never waits; answered by events.
     fn inject(&self, attempt: u64, jobs: Arc<[JobId]>, barrier: Barrier);
 
     /// Cancels the work of dropped jobs, whose shards only wait for their final barrier.
     fn cancel_jobs(&self, jobs: &[JobId]);
 
-    /// Ends all shards of the jobs (whatever they are doing) and drops their uncommitted writes. Idempotent.
+    /// Ends all shards of the jobs (whatever they are doing) and drops their uncommitted writes.
+    /// Idempotent.
     async fn reset(&self, jobs: Vec<JobId>);
 }
 
 /// Accepts DML writes to tables.
 pub trait DmlSink: Send + Sync + 'static {
-    /// Puts changes into tables, each named once; all end up in one epoch, which is returned. The caller waits for its commit. Several tables must be in one
-    /// domain: else nothing is written and the error is of kind `Conflict`.
-    /// Chunks have the relation's columns without the hidden row id for inserts into tables without a key; deletes carry the stored row, hidden columns included.
+    /// Puts changes into tables, each named once; all end up in one epoch, which is returned. The
+    /// caller waits for its commit. Several tables must be in one domain: else nothing is written
+    /// and the error is of kind `Conflict`. Chunks have the relation's columns without the hidden
+    /// row id for inserts into tables without a key; deletes carry the stored row, hidden columns
+    /// included.
     fn write(&self, changes: Vec<(ObjectId, DmlChanges)>) -> BoxFuture<'_, Result<WriteReceipt>>;
 
-    /// An empty lock set for a session, held on the tables' node; `None` if this process manages locks locally.
+    /// An empty lock set for a session, held on the tables' node; `None` if this process manages
+    /// locks locally.
     fn remote_locks(&self, _session: i32) -> Option<Box<dyn RemoteLocks>> {
         None
     }
 }
 
-/// Row locks held on another node. They are released on drop, or when that node or its connection is lost; later writes under them
-/// fail with SQLSTATE 40001.
+/// Row locks held on another node. They are released on drop, or when that node or its connection
+/// is lost; later writes under them fail with SQLSTATE 40001.
 pub trait RemoteLocks: Send + Sync + 'static {
     /// Identifies this lock set on its node; `None` until a lock is held.
     fn number(&self) -> Option<u64>;
 
-    /// Acquires locks and returns whether it did. Without `waits` it gives up if any is taken. On success, all writes of earlier
-    /// holders are readable on this node.
+    /// Acquires locks and returns whether it did. Without `waits` it gives up if any is taken. On
+    /// success, all writes of earlier holders are readable on this node.
     fn lock<'a>(
         &'a mut self,
         table: ObjectId,
@@ -218,7 +237,8 @@ pub trait RemoteLocks: Send + Sync + 'static {
         waits: bool,
     ) -> BoxFuture<'a, Result<bool>>;
 
-    /// Whether one of the rows, given by [`key_hash`], is known to have been written after an epoch of a generation.
+    /// Whether one of the rows, given by [`key_hash`], is known to have been written after an epoch
+    /// of a generation.
     fn is_written_since(
         &mut self,
         table: ObjectId,
@@ -226,7 +246,8 @@ pub trait RemoteLocks: Send + Sync + 'static {
         since: (u64, Epoch),
     ) -> BoxFuture<'_, Result<bool>>;
 
-    /// As [`DmlSink::write`], under these locks and others of the same session. Their node holds them until the changes are visible.
+    /// As [`DmlSink::write`], under these locks and others of the same session. Their node holds
+    /// them until the changes are visible.
     fn write(
         &mut self,
         changes: Vec<(ObjectId, DmlChanges)>,
@@ -241,7 +262,8 @@ pub enum LockTarget<'a> {
     Rows(Option<&'a BinaryArray>),
     /// Rows in shared mode, for FOR SHARE.
     SharedRows(&'a BinaryArray),
-    /// Any number of rows by [`key_hash`], ascending, for a load that reads none of them. It conflicts with `Rows`, but not with other loads.
+    /// Any number of rows by [`key_hash`], ascending, for a load that reads none of them. It
+    /// conflicts with `Rows`, but not with other loads.
     Load(&'a [u64]),
     /// Named locks, in shared mode.
     Shared(&'a BinaryArray),
@@ -254,7 +276,8 @@ pub fn key_hash(key: &[u8]) -> u64 {
     xxhash_rust::xxh3::xxh3_64(key)
 }
 
-/// The named lock that all writers of a table hold in shared mode. Holding it exclusively excludes writers.
+/// The named lock that all writers of a table hold in shared mode. Holding it exclusively excludes
+/// writers.
 pub const DEFINITION_LOCK: &[u8] = b"definition";
 
 /// Which DML statement.
@@ -290,7 +313,8 @@ pub struct WriteReceipt {
 pub struct DmlChanges {
     /// New rows: all columns but the hidden row id, weight +1.
     pub inserts: Vec<Chunk>,
-    /// Weighted changes with all stored columns, the hidden row id included (deletes, and both halves of updates).
+    /// Weighted changes with all stored columns, the hidden row id included (deletes, and both
+    /// halves of updates).
     pub changes: Vec<Chunk>,
     /// If given, any other generation of the table's job refuses them.
     pub generation: Option<u64>,
@@ -298,7 +322,8 @@ pub struct DmlChanges {
     pub watermark: crate::watermark::WatermarkEffect,
     /// Records for the table's errors.
     pub warnings: Vec<crate::ErrorRecord>,
-    /// Nobody waits for them to be durable. Not sent between nodes: in a cluster, only durable rows are visible.
+    /// Nobody waits for them to be durable. Not sent between nodes: in a cluster, only durable rows
+    /// are visible.
     pub is_asynchronous: bool,
 }
 

@@ -1,6 +1,8 @@
-//! Databases. All share one catalog: the schemas of any but the default one are stored with the database's name in front.
+//! Databases. All share one catalog: the schemas of any but the default one are stored with the
+//! database's name in front.
 //!
-//! A session sees a projection of the catalog, and its changes are mapped back. Roles, secrets and connections belong to the server.
+//! A session sees a projection of the catalog, and its changes are mapped back. Roles, secrets and
+//! connections belong to the server.
 
 use crate::catalog::{Catalog, CatalogChange, Relation, TEMPORARY};
 use crate::privileges::{DefaultPrivilege, PrivilegeObject};

@@ -1,7 +1,8 @@
-//! What a column's declared type says beyond its Arrow type: enum labels, the fields of a composite type, a precision.
+//! What a column's declared type says beyond its Arrow type: enum labels, the fields of a composite
+//! type, a precision.
 //!
-//! Each column has a copy of its type's definition, so writers and the binder need no lookup. The type itself is a relation with
-//! one hidden column.
+//! Each column has a copy of its type's definition, so writers and the binder need no lookup. The
+//! type itself is a relation with one hidden column.
 
 use crate::codec::{added_in, since};
 use crate::{Catalog, ColumnDef, Fragment, FragmentHead, TextLength};
@@ -146,7 +147,8 @@ impl ColumnDef {
         modifier.filter(|_| scalar.storage().is_ok_and(|of| of == sql_types::NUMERIC))
     }
 
-    /// A captured column without the length or precision that it shows for its source, and does not enforce.
+    /// A captured column without the length or precision that it shows for its source, and does not
+    /// enforce.
     pub fn without_shown_type(&self) -> ColumnDef {
         use SqlType as S;
         let is_shown = |of: &SqlType| {
@@ -229,7 +231,8 @@ impl Catalog {
         self.relations.values().any(|relation| has_text_view(relation))
     }
 
-    /// Before codec 21 such a column is text: release 7d7718c stored the results of `md5`, `left` and others that way.
+    /// Before codec 21 such a column is text: release 7d7718c stored the results of `md5`, `left`
+    /// and others that way.
     pub fn label_text_views(&mut self) {
         self.relations.update_where(has_text_view, |relation| {
             let columns = relation.columns.iter_mut();

@@ -1,4 +1,5 @@
-//! Indexes and constraints as SQL, in the form that PostgreSQL's `pg_get_indexdef` and `pg_get_constraintdef` give.
+//! Indexes and constraints as SQL, in the form that PostgreSQL's `pg_get_indexdef` and
+//! `pg_get_constraintdef` give.
 
 use crate::catalog::{IndexDef, Relation};
 use crate::constraint::{
@@ -102,7 +103,8 @@ impl IndexDef {
         };
         let (method, keys) = (self.details.method.name(), keys.join(", "));
         format!(
-            "CREATE {unique}INDEX {name} ON {on} USING {method} ({keys}){include}{nulls}{options}{predicate}"
+            "CREATE {unique}INDEX {name} ON {on} USING {method} \
+             ({keys}){include}{nulls}{options}{predicate}"
         )
     }
 

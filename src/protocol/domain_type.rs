@@ -1,4 +1,5 @@
-//! The types of CREATE DOMAIN. A column of one is a column of the base type with a copy of the domain's constraints.
+//! The types of CREATE DOMAIN. A column of one is a column of the base type with a copy of the
+//! domain's constraints.
 
 use crate::constraint::CheckConstraint;
 use crate::{ColumnDef, Relation, RelationKind};
@@ -29,8 +30,8 @@ impl DomainType {
         std::iter::successors(Some(self), |domain| domain.parent.as_deref())
     }
 
-    /// All constraints in the order in which they are checked: the type of the values, the encoded condition, which is empty for
-    /// NOT NULL, and the message of a violation.
+    /// All constraints in the order in which they are checked: the type of the values, the encoded
+    /// condition, which is empty for NOT NULL, and the message of a violation.
     pub fn constraints(&self) -> Vec<(&DataType, &[u8], String)> {
         let name = &self.of.name;
         let mut all = Vec::new();

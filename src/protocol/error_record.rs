@@ -1,12 +1,14 @@
 //! Error records: rows that could not be decoded or evaluated, readable as `eddy_catalog.errors`.
 //!
-//! They are state: written to the job's errors table in the epoch that met them, so a replay never doubles one.
+//! They are state: written to the job's errors table in the epoch that met them, so a replay never
+//! doubles one.
 
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// One recorded error. `id`, `epoch`, `job` and `operator` are filled in by the shard that writes it.
+/// One recorded error. `id`, `epoch`, `job` and `operator` are filled in by the shard that writes
+/// it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErrorRecord {
     /// `decode`, `evaluate`, `source`, `constraint`, [`LATE`], [`FUTURE`], [`SKEW`].
@@ -32,7 +34,8 @@ pub const FUTURE: &str = "future";
 /// The kind of a warning about a join key with very many rows or matches.
 pub const SKEW: &str = "skew";
 
-/// Other records that one shard keeps per epoch; more are counted in the metrics and summarised in one record.
+/// Other records that one shard keeps per epoch; more are counted in the metrics and summarised in
+/// one record.
 pub const MAX_RECORDS_PER_EPOCH: usize = 1000;
 
 /// Schema of every job's errors table; keyed by `(epoch, operator, id)`, a singleton on vnode 0.

@@ -1,4 +1,5 @@
-//! Why a CDC table or a sink differs from its external counterpart. Faults are in the catalog, so that every query can warn of them.
+//! Why a CDC table or a sink differs from its external counterpart. Faults are in the catalog, so
+//! that every query can warn of them.
 
 use crate::catalog::BoundInput;
 use crate::cdc::AUTO_SCHEMA_CHANGE;
@@ -20,7 +21,8 @@ pub enum RelationFault {
     Degraded,
     /// The columns at these positions no longer exist upstream.
     MissingColumns(Vec<usize>),
-    /// The sink's target does not have what the sink has delivered. This lasts until the sink is replaced.
+    /// The sink's target does not have what the sink has delivered. This lasts until the sink is
+    /// replaced.
     Diverged(String),
 }
 
@@ -60,7 +62,8 @@ impl Catalog {
         upstream.iter().filter_map(describe).collect()
     }
 
-    /// A sink with `auto.schema.change` whose `*` includes the new columns of its relation; `None` if there are none.
+    /// A sink with `auto.schema.change` whose `*` includes the new columns of its relation; `None`
+    /// if there are none.
     pub fn sink_with_new_columns(&self, id: ObjectId) -> Option<Relation> {
         let sink = self
             .relations

@@ -1,7 +1,8 @@
 //! The commit fence: the replicated record of which writers may still commit files.
 //!
-//! A file's name says which checkpoint or compaction wrote it. Once the fence closes that writer, meta rejects every commit that adds one
-//! of its files, and the fence never reopens. So a file of a closed writer that is not in the version will never be in one.
+//! A file's name says which checkpoint or compaction wrote it. Once the fence closes that writer,
+//! meta rejects every commit that adds one of its files, and the fence never reopens. So a file of
+//! a closed writer that is not in the version will never be in one.
 
 use eddyline_types::Epoch;
 use serde::{Deserialize, Serialize};

@@ -10,12 +10,14 @@ pub struct Frontier {
     pub collected: Epoch,
     /// Newest epoch that survives a crash.
     pub committed: Epoch,
-    /// Number of rollbacks of the job's domain. A reader that saw rolled-back rows gets SQLSTATE 40001 once.
+    /// Number of rollbacks of the job's domain. A reader that saw rolled-back rows gets SQLSTATE
+    /// 40001 once.
     pub generation: u64,
 }
 
 impl Frontier {
-    /// How long pending rows have waited to become visible; 0 if there are none. `newest` is the last injected barrier of a running job.
+    /// How long pending rows have waited to become visible; 0 if there are none. `newest` is the
+    /// last injected barrier of a running job.
     pub fn behind_ms(&self, newest: Option<Epoch>, now_ms: u64) -> u64 {
         match newest {
             Some(newest) if newest <= self.collected => 0,

@@ -1,4 +1,5 @@
-//! User-defined functions. Calls of those in SQL are inlined before planning. One in another language is a [`Routine`].
+//! User-defined functions. Calls of those in SQL are inlined before planning. One in another
+//! language is a [`Routine`].
 
 use crate::codec::{added_in, since};
 use arrow::array::{ArrayRef, BooleanArray, UInt32Array};
@@ -7,14 +8,16 @@ use eddyline_types::{Error, Result};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// CREATE FUNCTION or AGGREGATE. The name of its relation is its signature, as errors say it: `total(integer, text)`.
+/// CREATE FUNCTION or AGGREGATE. The name of its relation is its signature, as errors say it:
+/// `total(integer, text)`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct FunctionDef {
     /// The name without the arguments.
     pub name: String,
     pub arguments: Vec<ArgumentDef>,
     pub returns: FunctionReturns,
-    /// A query, in which `$1` or the name of an argument stands for its value. Or source in another language, or the name on a server.
+    /// A query, in which `$1` or the name of an argument stands for its value. Or source in another
+    /// language, or the name on a server.
     pub body: String,
     /// A NULL among the arguments gives NULL, or no rows.
     pub strict: bool,
@@ -49,19 +52,23 @@ pub struct ProceduralDef {
     /// For one call, or one request to a server.
     pub timeout_ms: u64,
     pub memory_bytes: u64,
-    /// Random for each CREATE. Definitions with equal text must not share runtimes, which have global state such as a loaded model.
+    /// Random for each CREATE. Definitions with equal text must not share runtimes, which have
+    /// global state such as a loaded model.
     #[serde(deserialize_with = "since::<26, _, _>", serialize_with = "added_in::<26, _, _>")]
     pub revision: u64,
 }
 
-/// A function in another language as it is called: with columns of arguments, for one result per row.
+/// A function in another language as it is called: with columns of arguments, for one result per
+/// row.
 ///
-/// The result of a table function is an array. An aggregate takes an array of rows, each of which has the arguments and a weight.
+/// The result of a table function is an array. An aggregate takes an array of rows, each of which
+/// has the arguments and a weight.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Routine {
     pub function: FunctionDef,
     pub definition: ProceduralDef,
-    /// The aggregate first takes a serialized state, and returns the next state, its value and an error message.
+    /// The aggregate first takes a serialized state, and returns the next state, its value and an
+    /// error message.
     pub is_incremental: bool,
 }
 
@@ -116,7 +123,8 @@ impl Routine {
         }
     }
 
-    /// Whether an aggregate's body defines `retract` at the start of a statement. Planning runs no code.
+    /// Whether an aggregate's body defines `retract` at the start of a statement. Planning runs no
+    /// code.
     pub fn has_retraction(&self) -> bool {
         let is_python = self.definition.language == FunctionLanguage::Python;
         let indent = |line: &str| line.len() - line.trim_start().len();

@@ -1,6 +1,7 @@
 //! Initial defaults: what a column holds in the rows that were stored before it was added.
 //!
-//! The value is part of the stored schema, so a compactor finds it in the table's newer files without a catalog.
+//! The value is part of the stored schema, so a compactor finds it in the table's newer files
+//! without a catalog.
 
 use crate::{ColumnDef, chunk_bytes};
 use arrow::array::{ArrayRef, RecordBatch, UInt32Array, new_null_array};

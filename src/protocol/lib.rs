@@ -1,8 +1,10 @@
 //! The types that the engines share: catalog, plans, barriers, control messages and store versions.
 //!
-//! Reading order: [`catalog`] with [`constraint`], [`database`] and [`staging`]; [`plan`] (fragments and operators); [`table`] (state tables);
-//! [`barrier`]; [`version`] and [`memtable`] (committed rows); [`frontier`] (readable epochs); [`control`] (between meta and executors); [`node`];
-//! [`role`], [`privileges`] and [`visibility`] (access control); [`error_record`] (rows in error); [`codec`] and [`chunk_bytes`] (serialization).
+//! Reading order: [`catalog`] with [`constraint`], [`database`] and [`staging`]; [`plan`]
+//! (fragments and operators); [`table`] (state tables); [`barrier`]; [`version`] and [`memtable`]
+//! (committed rows); [`frontier`] (readable epochs); [`control`] (between meta and executors);
+//! [`node`]; [`role`], [`privileges`] and [`visibility`] (access control); [`error_record`] (rows
+//! in error); [`codec`] and [`chunk_bytes`] (serialization).
 //! This crate does no I/O and knows no planner: scalar expressions are opaque bytes here.
 
 pub mod backfill;

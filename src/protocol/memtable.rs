@@ -1,7 +1,9 @@
-//! The replicated memtable: rows of small checkpoints, which are durable in the Raft log and not yet in an SST.
+//! The replicated memtable: rows of small checkpoints, which are durable in the Raft log and not
+//! yet in an SST.
 //!
-//! Its rows are newer than those of their tables in any file. A large checkpoint of the same tables would break that, so it *seals* the
-//! blocks before it. A sealed segment has a place among the files of level 0, and the SST of its flush takes that place.
+//! Its rows are newer than those of their tables in any file. A large checkpoint of the same tables
+//! would break that, so it *seals* the blocks before it. A sealed segment has a place among the
+//! files of level 0, and the SST of its flush takes that place.
 
 use crate::persistent::PersistentMap;
 use eddyline_types::{Epoch, TableId};
@@ -76,7 +78,8 @@ impl Memtable {
         .filter(|segment| !segment.blocks.is_empty())
     }
 
-    /// How many of the newest files of level 0 lie above a sealed segment. Compaction must leave them in place.
+    /// How many of the newest files of level 0 lie above a sealed segment. Compaction must leave
+    /// them in place.
     pub fn pinned_files(&self) -> usize {
         self.seals.first().map_or(0, |(_, newer_files)| *newer_files)
     }
@@ -96,7 +99,8 @@ impl Memtable {
         self.seals.iter_mut().for_each(|(_, newer_files)| *newer_files += count);
     }
 
-    /// Removes flushed blocks and returns how many files are newer than they are; `None` unless they begin the oldest segment.
+    /// Removes flushed blocks and returns how many files are newer than they are; `None` unless
+    /// they begin the oldest segment.
     pub(crate) fn remove(&mut self, flushed: &Range<u64>) -> Option<usize> {
         let oldest = self.segments().next().filter(|oldest| {
             oldest.blocks.start == flushed.start && flushed.end <= oldest.blocks.end

@@ -1,10 +1,12 @@
-//! Persistent maps: a clone shares all nodes, and a change copies one path. Snapshots of the catalog and the version are made of them.
+//! Persistent maps: a clone shares all nodes, and a change copies one path. Snapshots of the
+//! catalog and the version are made of them.
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use serde::{Deserialize, Serialize};
 
-/// An ordered map with the lookups of a `BTreeMap`, and bulk operations that copy only the entries that they change.
+/// An ordered map with the lookups of a `BTreeMap`, and bulk operations that copy only the entries
+/// that they change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct PersistentMap<K: Ord + Clone, V: Clone>(OrdMap<K, V>);
@@ -40,7 +42,8 @@ impl<K: Ord + Clone, V: Clone> PersistentMap<K, V> {
         }
     }
 
-    /// The entries that differ from an earlier clone, with `None` for removed ones. Skips the nodes that both share.
+    /// The entries that differ from an earlier clone, with `None` for removed ones. Skips the nodes
+    /// that both share.
     pub fn changes_since<'a>(
         &'a self,
         earlier: &'a Self,

@@ -1,6 +1,7 @@
 //! Privileges and access control lists.
 //!
-//! Owners have all privileges on their objects, and superusers on all objects. Other users have those granted to them, to their roles, or to PUBLIC.
+//! Owners have all privileges on their objects, and superusers on all objects. Other users have
+//! those granted to them, to their roles, or to PUBLIC.
 
 use crate::catalog::{DEFAULT_SCHEMA, RelationKind};
 use crate::codec::DATABASE_PRIVILEGES;
@@ -40,7 +41,8 @@ pub struct DefaultPrivilege {
     /// `None` for all schemas.
     pub schema: Option<String>,
     pub kind: DefaultPrivilegeKind,
-    /// The database of an entry without a schema; `None`: the default one. See [`Catalog::privilege_scope`].
+    /// The database of an entry without a schema; `None`: the default one. See
+    /// [`Catalog::privilege_scope`].
     #[serde(
         deserialize_with = "crate::codec::since::<17, _, _>",
         serialize_with = "crate::codec::added_in::<17, _, _>"
@@ -94,7 +96,8 @@ impl DefaultPrivilegeKind {
 }
 
 impl DefaultPrivilege {
-    /// The entry's initial ACL: the built-in defaults for a global entry, and empty for a per-schema one, which only adds privileges.
+    /// The entry's initial ACL: the built-in defaults for a global entry, and empty for a
+    /// per-schema one, which only adds privileges.
     pub fn initial_acl(&self) -> Acl {
         match (self.kind, &self.schema) {
             (DefaultPrivilegeKind::Functions, None) => {
@@ -193,7 +196,8 @@ impl Acl {
 }
 
 impl Catalog {
-    /// While authentication is off, any client can log in as `root`, so unknown users count as superusers too.
+    /// While authentication is off, any client can log in as `root`, so unknown users count as
+    /// superusers too.
     pub fn is_superuser(&self, user: &str) -> bool {
         user == ROOT
             || self
@@ -202,12 +206,14 @@ impl Catalog {
                 .map_or(!self.requires_authentication(), |role| !role.is_ordinary)
     }
 
-    /// The role whose privileges a stored definition is bound with. An owner that is no role was a superuser while authentication was off.
+    /// The role whose privileges a stored definition is bound with. An owner that is no role was a
+    /// superuser while authentication was off.
     pub fn acting_owner<'r>(&self, relation: &'r Relation) -> &'r str {
         if self.roles.contains_key(&relation.owner) { &relation.owner } else { ROOT }
     }
 
-    /// The name under which a database keeps its own privileges; `None`: it is the default one, or a node that knows only that one's is running.
+    /// The name under which a database keeps its own privileges; `None`: it is the default one, or
+    /// a node that knows only that one's is running.
     pub fn privilege_scope(&self, database: &str) -> Option<String> {
         (database != DEFAULT_DATABASE && self.codec >= DATABASE_PRIVILEGES)
             .then(|| database.to_owned())
@@ -366,7 +372,8 @@ impl Catalog {
         })
     }
 
-    /// Whether a user's inserts may use a sequence in a column DEFAULT: the user or the table's owner must be allowed to call `nextval`.
+    /// Whether a user's inserts may use a sequence in a column DEFAULT: the user or the table's
+    /// owner must be allowed to call `nextval`.
     pub fn may_use_default_sequence(
         &self,
         user: &str,

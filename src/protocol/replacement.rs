@@ -1,4 +1,5 @@
-//! Replacement of a relation under running readers: which columns correspond, and what a reader receives at the swap.
+//! Replacement of a relation under running readers: which columns correspond, and what a reader
+//! receives at the swap.
 
 use crate::catalog::{Catalog, ColumnDef, Relation, RelationKind};
 use crate::plan::{
@@ -17,7 +18,8 @@ pub struct PendingReplacement {
     pub allows_loss: bool,
 }
 
-/// A table or materialized view after its replacement. Its table outlives it while change feeds need its last changes.
+/// A table or materialized view after its replacement. Its table outlives it while change feeds
+/// need its last changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplacedRelation {
     pub relation: Arc<Relation>,
@@ -62,7 +64,8 @@ impl Relation {
         })
     }
 
-    /// Whether its rows can be retracted in the columns of a replacement: none is lost, and types change only to wider integers.
+    /// Whether its rows can be retracted in the columns of a replacement: none is lost, and types
+    /// change only to wider integers.
     pub fn feed_continues_in(&self, new: &Relation) -> bool {
         let is_kept = |column: &ColumnDef| {
             let from = &column.data_type;
@@ -117,7 +120,8 @@ impl TableProjection {
     }
 }
 
-/// What a fragment must receive when it begins to read a replacement: the new rows minus the old ones, both as last committed.
+/// What a fragment must receive when it begins to read a replacement: the new rows minus the old
+/// ones, both as last committed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InputDifference {
     pub fragment: FragmentId,
@@ -219,7 +223,8 @@ impl Catalog {
                     TableProjection::new(new, new_table, now_read.iter().copied().map(Some)),
                 ],
                 accepted,
-                // Otherwise equal rows may be in different vnodes, and would be retracted and inserted again.
+                // Otherwise equal rows may be in different vnodes, and would be retracted and
+                // inserted again.
                 is_partitioned: accepted == AcceptedChanges::All
                     || placed.is_some() && placed == new_table.distribution_among(now_read),
                 is_divisible: placed.is_none() || placed == new_table.distribution_among(now_read),

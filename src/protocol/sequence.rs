@@ -4,7 +4,8 @@ use arrow::datatypes::DataType;
 use eddyline_types::ObjectId;
 use serde::{Deserialize, Serialize};
 
-/// A sequence's definition and allocation state. Frontends allocate blocks; values that are unused when a frontend stops are skipped.
+/// A sequence's definition and allocation state. Frontends allocate blocks; values that are unused
+/// when a frontend stops are skipped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sequence {
     /// Int16, Int32 or Int64.

@@ -1,4 +1,5 @@
-//! What a transaction has built and not committed: staged relations, and reserved columns. Both are stored and neither has a name.
+//! What a transaction has built and not committed: staged relations, and reserved columns. Both are
+//! stored and neither has a name.
 
 use crate::catalog::{Catalog, ColumnDef, Relation, SecretDef};
 use eddyline_types::{NodeId, ObjectId};

@@ -7,10 +7,12 @@ use eddyline_types::{Epoch, ObjectId, TableId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// How long changes are retained after a feed was last read. A client that reconnects within this time resumes at its position.
+/// How long changes are retained after a feed was last read. A client that reconnects within this
+/// time resumes at its position.
 pub const FEED_RETENTION_MS: u64 = 10 * 60 * 1000;
 
-/// From this codec version on, a subscription retains changes from the command that creates it, and its cursors can stop inside a commit.
+/// From this codec version on, a subscription retains changes from the command that creates it, and
+/// its cursors can stop inside a commit.
 pub const EXACT_POSITIONS: u8 = 17;
 
 /// `CREATE SUBSCRIPTION`.
@@ -22,7 +24,8 @@ pub struct Subscription {
     pub retention_ms: u64,
     /// The last fully acknowledged epoch, by cursor name.
     pub cursors: BTreeMap<String, Epoch>,
-    /// The relation's newest commit when the subscription was created; zero if an earlier release created it.
+    /// The relation's newest commit when the subscription was created; zero if an earlier release
+    /// created it.
     #[serde(deserialize_with = "since::<17, _, _>", serialize_with = "added_in::<17, _, _>")]
     pub start: Epoch,
     /// [`FeedPosition::rows`] of the cursors that are inside a commit.
@@ -57,7 +60,8 @@ impl Subscription {
 }
 
 impl Catalog {
-    /// The tables whose changes are retained for feeds, each with the epoch up to which they may be discarded.
+    /// The tables whose changes are retained for feeds, each with the epoch up to which they may be
+    /// discarded.
     pub fn kept_changes(&self, now_ms: u64) -> BTreeMap<TableId, Epoch> {
         let subscriptions = self
             .relations

@@ -29,7 +29,8 @@ impl KeyColumn {
     }
 }
 
-/// What is needed to write and read a state table. The whole row is stored in the value; the key is derived from it.
+/// What is needed to write and read a state table. The whole row is stored in the value; the key is
+/// derived from it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableDesc {
     /// Unique in the cluster, never reused.
@@ -91,7 +92,8 @@ pub struct TableWrite {
     pub table: TableId,
     /// Table keys (vnode and memcomparable key), strictly ascending.
     pub keys: BinaryArray,
-    /// The new row of each key, with the table's schema. Of a tombstone only the length counts (columns may be anything, e.g. the old row).
+    /// The new row of each key, with the table's schema. Of a tombstone only the length counts
+    /// (columns may be anything, e.g. the old row).
     pub rows: RecordBatch,
     /// True where the row is deleted; `None`: no deletes.
     pub tombstones: Option<BooleanArray>,

@@ -1,4 +1,5 @@
-//! A restore starts a new *timeline*. Sink targets and subscribers may have seen commits of the old one that the backup lacks.
+//! A restore starts a new *timeline*. Sink targets and subscribers may have seen commits of the old
+//! one that the backup lacks.
 
 use crate::Catalog;
 use eddyline_types::{Epoch, ObjectId, TableId};

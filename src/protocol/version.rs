@@ -48,7 +48,8 @@ pub struct SectionSize {
     pub tombstones: u64,
 }
 
-/// The progress of full compactions. A request is numbered with the ID of the version that records it.
+/// The progress of full compactions. A request is numbered with the ID of the version that records
+/// it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VacuumProgress {
     pub requested: u64,
@@ -74,9 +75,11 @@ pub struct VersionDelta {
     pub removed: Vec<String>,
     /// Tables whose committed epoch advances.
     pub committed: Vec<(TableId, Epoch)>,
-    /// Tables that are gone: their rows may be dropped by compaction, files that hold nothing else may go.
+    /// Tables that are gone: their rows may be dropped by compaction, files that hold nothing else
+    /// may go.
     pub dropped: Vec<TableId>,
-    /// Tables that can be read at past epochs, from these on. A commit begins the history of a table that has none, a compaction may shorten it.
+    /// Tables that can be read at past epochs, from these on. A commit begins the history of a
+    /// table that has none, a compaction may shorten it.
     #[serde(deserialize_with = "crate::codec::since::<5, _, _>")]
     pub history: Vec<(TableId, Epoch)>,
     /// The rows of a small checkpoint, for the memtable.
@@ -98,7 +101,8 @@ pub struct VersionDelta {
     pub vacuum: Option<VacuumStep>,
 }
 
-/// The files and committed epochs at one point of the log. Applying the same deltas gives the same version everywhere.
+/// The files and committed epochs at one point of the log. Applying the same deltas gives the same
+/// version everywhere.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreVersion {
     /// Grows with every delta.
@@ -118,7 +122,8 @@ pub struct StoreVersion {
         serialize_with = "crate::codec::added_in::<11, _, _>"
     )]
     pub fence: CommitFence,
-    /// The codec version that all nodes read, which decides the format of new files. 0 before version 16.
+    /// The codec version that all nodes read, which decides the format of new files. 0 before
+    /// version 16.
     #[serde(
         deserialize_with = "crate::codec::since::<16, _, _>",
         serialize_with = "crate::codec::added_in::<16, _, _>"
@@ -164,7 +169,8 @@ impl SstInfo {
 }
 
 impl VersionDelta {
-    /// Leaves the rows of some tables out of a checkpoint. They stay in its files, where no reader or compaction looks for them.
+    /// Leaves the rows of some tables out of a checkpoint. They stay in its files, where no reader
+    /// or compaction looks for them.
     pub fn exclude(&mut self, tables: &[TableId]) {
         self.history.retain(|(table, _)| !tables.contains(table));
         self.logged.retain(|block| !tables.contains(&block.table));
@@ -194,7 +200,8 @@ impl StoreVersion {
         StoreVersion { id: self.id + 1, fence: self.fence.advanced(fence), ..self.clone() }
     }
 
-    /// A new file of the delta that the fence does not admit: it may have been deleted. Files that only change their level are not new.
+    /// A new file of the delta that the fence does not admit: it may have been deleted. Files that
+    /// only change their level are not new.
     pub fn fenced_file<'d>(&self, delta: &'d VersionDelta) -> Option<&'d String> {
         delta
             .added
@@ -203,8 +210,8 @@ impl StoreVersion {
             .find(|object| !self.fence.admits(object) && !delta.removed.contains(object))
     }
 
-    /// The version after a delta. Files named in `removed` that are not there are an error of the caller (a compaction
-    /// that lost a race): `None`, and nothing changes.
+    /// The version after a delta. Files named in `removed` that are not there are an error of the
+    /// caller (a compaction that lost a race): `None`, and nothing changes.
     pub fn apply(&self, delta: &VersionDelta) -> Option<StoreVersion> {
         let mut next = self.clone();
         next.id += 1;
@@ -276,7 +283,8 @@ impl StoreVersion {
         Some(())
     }
 
-    /// The table and row count of each part of a file or the memtable, tombstones and old versions included.
+    /// The table and row count of each part of a file or the memtable, tombstones and old versions
+    /// included.
     pub fn stored_rows(&self) -> impl Iterator<Item = (TableId, u64)> {
         let logged = self.memtable.blocks().map(|block| (block.table, block.rows.into()));
         self.files().flat_map(|file| &file.tables).map(|part| (part.table, part.rows)).chain(logged)

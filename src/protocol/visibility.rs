@@ -1,6 +1,8 @@
-//! Who may see the values that a job reports beside its output: error records, failure reasons, source positions and watermarks.
+//! Who may see the values that a job reports beside its output: error records, failure reasons,
+//! source positions and watermarks.
 //!
-//! A job evaluates the rows of the relations behind its views, so these values can hold columns that a view hides from the job's owner.
+//! A job evaluates the rows of the relations behind its views, so these values can hold columns
+//! that a view hides from the job's owner.
 
 use crate::catalog::{Catalog, ROW_ID, Relation, RelationKind};
 use crate::privileges::{Privilege, PrivilegeObject};
@@ -21,8 +23,8 @@ impl Catalog {
             )
     }
 
-    /// Whether a user may read a job's output and every row that enters the job. The rows of a materialized view also carry keys of its own
-    /// inputs that it does not select.
+    /// Whether a user may read a job's output and every row that enters the job. The rows of a
+    /// materialized view also carry keys of its own inputs that it does not select.
     pub fn may_see_inputs(&self, user: &str, job: ObjectId) -> bool {
         let hides_keys = |input: &Relation| {
             input.kind == RelationKind::MaterializedView
@@ -34,7 +36,8 @@ impl Catalog {
         self.may_select_upstream(user, job, |relation| relation.id == job || hides_keys(relation))
     }
 
-    /// Whether a user may see why a job failed. A failure spreads to the job's readers with its reason, so this covers all that is upstream.
+    /// Whether a user may see why a job failed. A failure spreads to the job's readers with its
+    /// reason, so this covers all that is upstream.
     pub fn may_see_failure(&self, user: &str, job: ObjectId) -> bool {
         self.may_select_upstream(user, job, |_| true)
     }
@@ -63,7 +66,8 @@ impl Catalog {
         true
     }
 
-    /// The relations whose rows a job takes in. Views are expanded in `depends_on`, and an index stands for its table.
+    /// The relations whose rows a job takes in. Views are expanded in `depends_on`, and an index
+    /// stands for its table.
     fn row_inputs<'c>(&'c self, job: &'c Relation) -> impl Iterator<Item = ObjectId> + 'c {
         let inputs = job.depends_on.iter().filter(|id| Some(**id) != job.target_table());
         inputs.filter_map(|id| self.relations.get(id)).filter_map(|input| match input.kind {

@@ -1,4 +1,5 @@
-//! Watermarks at run time. A watermark promises that after its barrier no row below it is inserted or retracted.
+//! Watermarks at run time. A watermark promises that after its barrier no row below it is inserted
+//! or retracted.
 //!
 //! Times are integers: microseconds, days, or the column's own values.
 
@@ -103,13 +104,15 @@ pub fn merge_into(all: &mut Vec<Watermark>, more: &[Watermark]) {
 /// What a reader tells about a batch, so that each split gets its own watermark.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReadProgress {
-    /// Which split gave how many rows, in the order of the rows. Empty: the split whose offset changed gave all.
+    /// Which split gave how many rows, in the order of the rows. Empty: the split whose offset
+    /// changed gave all.
     pub runs: Vec<(String, usize)>,
     /// Splits that are not known to be caught up, unread ones included.
     pub backlog: Vec<String>,
     /// Splits that will have no more rows.
     pub ended: Vec<String>,
-    /// When it was read, in microseconds since 1970, if that may be long before the reader gives it.
+    /// When it was read, in microseconds since 1970, if that may be long before the reader gives
+    /// it.
     pub read_at: Option<u64>,
 }
 

@@ -1,8 +1,10 @@
 //! Commands of the Raft log and their outcomes.
 //!
-//! One log entry is one [`MetaCommand`]: a batch of independent [`MetaChange`]s, because the Raft library writes one entry at a time.
-//! On disk it is a prost envelope `{format, term, items: [{kind, payload}]}`; payloads are encoded by `protocol::codec`. A kind or
-//! format that this program does not know is an error, never skipped: skipping would make replicas differ.
+//! One log entry is one [`MetaCommand`]: a batch of independent [`MetaChange`]s, because the Raft
+//! library writes one entry at a time. On disk it is a prost envelope
+//! `{format, term, items: [{kind, payload}]}`; payloads are encoded by `protocol::codec`. A kind or
+//! format that this program does not know is an error, never skipped: skipping would make replicas
+//! differ.
 
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::fence::CommitFence;
@@ -32,11 +34,13 @@ pub struct MetaCommand {
 /// One change of the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MetaChange {
-    /// Allocates ids, checks the name, and adds the relation and its job (status `Creating`; without a graph it is visible at once).
+    /// Allocates ids, checks the name, and adds the relation and its job (status `Creating`;
+    /// without a graph it is visible at once).
     CreateRelation(Box<NewRelation>),
     /// Sets the status of jobs; those that are gone are skipped.
     SetJobStatus { jobs: Vec<JobId>, status: JobStatus },
-    /// Removes relations and their jobs and tables, all or none. Refused while others that are not listed depend on them.
+    /// Removes relations and their jobs and tables, all or none. Refused while others that are not
+    /// listed depend on them.
     DropRelations { ids: Vec<ObjectId> },
     /// Makes a domain's checkpoint the committed one.
     CommitEpoch(Box<EpochCommit>),
@@ -58,7 +62,8 @@ pub enum MetaChange {
         /// The id is never reused.
         node: NodeId,
     },
-    /// A coordinator starts, possibly after a restart in the same term, and gets its own range of build, generation and lease numbers.
+    /// A coordinator starts, possibly after a restart in the same term, and gets its own range of
+    /// build, generation and lease numbers.
     Lead {
         /// The coordinator's node; 0: standalone.
         node: NodeId,
@@ -161,7 +166,8 @@ pub struct EpochCommit {
     /// The jobs with their generations: see [`crate::state::MetaState::generations`].
     #[serde(deserialize_with = "eddyline_protocol::codec::since::<6, _, _>")]
     pub generations: Vec<(JobId, u64)>,
-    /// Catalog changes of a transaction whose rows are in this checkpoint: both are committed, or neither.
+    /// Catalog changes of a transaction whose rows are in this checkpoint: both are committed, or
+    /// neither.
     #[serde(
         deserialize_with = "eddyline_protocol::codec::since::<15, _, _>",
         serialize_with = "eddyline_protocol::codec::added_in::<15, _, _>"

@@ -1,7 +1,9 @@
-//! The shell around the coordinator: one task that turns effects into calls and their results into events.
+//! The shell around the coordinator: one task that turns effects into calls and their results into
+//! events.
 //!
-//! Decides nothing. Order that others rely on: a version is installed in the store before the frontiers that need it are
-//! published, and frontiers are published before a statement is answered.
+//! Decides nothing. Order that others rely on: a version is installed in the store before the
+//! frontiers that need it are published, and frontiers are published before a statement is
+//! answered.
 
 use crate::command::MetaCommand;
 use crate::coordinator::{

@@ -1,7 +1,8 @@
 //! Allocates epochs from ranges reserved through Raft.
 //!
-//! Invariant: every epoch is above all earlier ones, those of earlier leaders and of the time before a restart included,
-//! whatever the wall clock does. Pure: the caller brings the clock and carries reservations to Raft.
+//! Invariant: every epoch is above all earlier ones, those of earlier leaders and of the time
+//! before a restart included, whatever the wall clock does. Pure: the caller brings the clock and
+//! carries reservations to Raft.
 
 use eddyline_types::Epoch;
 use std::time::Duration;
@@ -27,7 +28,8 @@ impl EpochAllocator {
 
     /// The next epoch, or `None` until a larger range is reserved.
     pub fn next(&mut self, now_ms: u64) -> Option<Epoch> {
-        // After a restart the clock is behind, and all commits would share one timestamp, from which no subscriber could resume.
+        // After a restart the clock is behind, and all commits would share one timestamp, from
+        // which no subscriber could resume.
         let last_ms = self.last.millis();
         let next = self.last.next(if now_ms < last_ms && last_ms < self.distinct_until_ms {
             last_ms + 1

@@ -1,11 +1,13 @@
 //! The meta service: catalog, DDL, barrier coordination and commits, replicated with Raft.
 //!
-//! Reading order: [`command`], [`state`] and `transactions` (the replicated state machine, pure), [`epochs`] and [`placement`] (pure helpers),
-//! [`coordinator`] (the barrier loops and DDL as `step(event) -> effects`, pure), `driver` (performs effects), `raft` (the sole home
-//! of openraft: log, snapshots, network), `lock`, and [`meta`], the handle that everybody else uses. [`cluster`]: the same over several nodes.
+//! Reading order: [`command`], [`state`] and `transactions` (the replicated state machine, pure),
+//! [`epochs`] and [`placement`] (pure helpers), [`coordinator`] (the barrier loops and DDL as
+//! `step(event) -> effects`, pure), `driver` (performs effects), `raft` (the sole home of openraft:
+//! log, snapshots, network), `lock`, and [`meta`], the handle that everybody else uses.
+//! [`cluster`]: the same over several nodes.
 //!
-//! Invariants: plain barriers cost no Raft write; one Raft command packs everything that waits; no I/O and no clock in a decision;
-//! what was acknowledged survives a crash at any moment.
+//! Invariants: plain barriers cost no Raft write; one Raft command packs everything that waits; no
+//! I/O and no clock in a decision; what was acknowledged survives a crash at any moment.
 
 pub mod cluster;
 pub mod command;

@@ -383,7 +383,8 @@ impl MetaState {
         Ok(ChangeOutcome::Done)
     }
 
-    /// Whether a connector was altered since a statement has `seen` it. A captured table has no connector of its own.
+    /// Whether a connector was altered since a statement has `seen` it. A captured table has no
+    /// connector of its own.
     pub(crate) fn has_other_options(&self, known: &Relation, seen: &Relation) -> bool {
         self.catalog.codec >= FUNCTION_REVISIONS
             && known.cdc_source().is_none()
@@ -394,7 +395,8 @@ impl MetaState {
                 .is_some_and(|(known, seen)| known.options != seen.options)
     }
 
-    /// Changes a table's columns. Relations with ids from `next_object` on are planned against the new columns.
+    /// Changes a table's columns. Relations with ids from `next_object` on are planned against the
+    /// new columns.
     fn alter_table(
         &mut self,
         new: &Relation,
@@ -422,7 +424,8 @@ impl MetaState {
         } else if !only_reserves {
             return Err(changed());
         }
-        // The transaction may have prepared storage for this change and later ones: keep that storage and its plan.
+        // The transaction may have prepared storage for this change and later ones: keep that
+        // storage and its plan.
         let mut columns = new.columns.clone();
         for ((column, stored), _) in columns
             .iter_mut()
@@ -447,7 +450,8 @@ impl MetaState {
         let graph = match graph {
             Some(graph) => {
                 let (mut graph, job) = (graph.clone(), job.ok_or_else(changed)?);
-                // A connector's rows get their reserved and generated columns from a projection, which the old plan may lack.
+                // A connector's rows get their reserved and generated columns from a projection,
+                // which the old plan may lack.
                 let may_project = self.catalog.codec >= FUNCTION_REVISIONS
                     && new.spec.is_some()
                     && known
@@ -585,7 +589,8 @@ fn configure(
     }
 }
 
-/// Gives a new job the current options of the sources that it reads: they may have been altered since it was planned.
+/// Gives a new job the current options of the sources that it reads: they may have been altered
+/// since it was planned.
 pub(crate) fn refresh_source_options(catalog: &mut Catalog, id: ObjectId) {
     // A member of an earlier release would keep the planned options.
     let Some(job) =

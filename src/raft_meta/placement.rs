@@ -1,4 +1,5 @@
-//! Job dependencies and shard placement. Pure functions of the catalog, and the only place that decides shard counts.
+//! Job dependencies and shard placement. Pure functions of the catalog, and the only place that
+//! decides shard counts.
 
 use eddyline_protocol::control::{BuildJob, ShardPlacement};
 use eddyline_protocol::plan::Parallelism;
@@ -6,8 +7,8 @@ use eddyline_protocol::{BarrierMutation, Catalog, Edge, EdgeFrom, Fragment, Frag
 use eddyline_types::{FragmentId, JobId, NodeId, vnode};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The jobs that a job reads: owners of the fragments that feed it, and job-bearing relations that its relation names.
-/// Plain sources have no job, so jobs over one source stay apart.
+/// The jobs that a job reads: owners of the fragments that feed it, and job-bearing relations that
+/// its relation names. Plain sources have no job, so jobs over one source stay apart.
 pub fn upstream_jobs(catalog: &Catalog, job: &Job) -> BTreeSet<JobId> {
     let named =
         catalog.relations.get(&job.id.into()).into_iter().flat_map(|relation| &relation.depends_on);
@@ -36,10 +37,12 @@ pub fn attachment(job: &Job) -> Option<BarrierMutation> {
     (!edges.is_empty()).then_some(BarrierMutation::Attach { edges })
 }
 
-/// Chooses a node for every shard of jobs that are built together. The result includes their upstream fragments.
+/// Chooses a node for every shard of jobs that are built together. The result includes their
+/// upstream fragments.
 ///
-/// Shards are spread starting at the least loaded node. A fragment that reads another's table is colocated with it, because it reads rows
-/// that are not uploaded yet. All DML queues are on one node, so that a transaction's changes share an epoch.
+/// Shards are spread starting at the least loaded node. A fragment that reads another's table is
+/// colocated with it, because it reads rows that are not uploaded yet. All DML queues are on one
+/// node, so that a transaction's changes share an epoch.
 pub fn place(
     catalog: &Catalog,
     jobs: &[BuildJob],
@@ -76,7 +79,8 @@ pub fn place(
                 Parallelism::Default => {
                     let shards = job.parallelism.clamp(1, vnode::VNODE_COUNT as u32);
                     match &fragment.head {
-                        // Readers of a source share their fetches if each partition is read on one node.
+                        // Readers of a source share their fetches if each partition is read on one
+                        // node.
                         FragmentHead::Source { relation, spec, .. }
                             if spec.connector == "kafka" && JobId::from(*relation) != job.id =>
                         {
@@ -166,8 +170,8 @@ fn cost(places: &ShardPlacement, nodes: &BTreeSet<NodeId>) -> (usize, usize) {
     (outside, load.values().map(|shards| shards * shards).sum())
 }
 
-/// Splits jobs into connected components, in the order of their smallest member. `upstream` gives the jobs that a job reads;
-/// links to jobs outside the set do not count.
+/// Splits jobs into connected components, in the order of their smallest member. `upstream` gives
+/// the jobs that a job reads; links to jobs outside the set do not count.
 pub fn components(
     jobs: &BTreeSet<JobId>,
     upstream: impl Fn(JobId) -> BTreeSet<JobId>,

@@ -48,7 +48,8 @@ impl MetaState {
         Ok(ChangeOutcome::Done)
     }
 
-    /// Records the swap of a table or materialized view, and moves its change feeds to the successor.
+    /// Records the swap of a table or materialized view, and moves its change feeds to the
+    /// successor.
     pub(crate) fn record_swap(&mut self, old: ObjectId, new: ObjectId) -> Option<()> {
         let successor = self.catalog.relations.get(&new).filter(|new| new.index.is_none())?.clone();
         let newest = (successor.table?, self.committed(successor.table?));
@@ -98,8 +99,8 @@ impl MetaState {
         ChangeOutcome::Done
     }
 
-    /// Atomically swaps the names of each pair; the new relation inherits the owner, privileges and comments. Rejected while an old
-    /// relation has a dependent that is not replaced with it.
+    /// Atomically swaps the names of each pair; the new relation inherits the owner, privileges and
+    /// comments. Rejected while an old relation has a dependent that is not replaced with it.
     pub(crate) fn swap(
         &mut self,
         pairs: &[(ObjectId, ObjectId)],
@@ -143,7 +144,8 @@ impl MetaState {
     }
 }
 
-/// Gives a relation the owner, privileges, comments, sequences and referencing foreign keys of its predecessor.
+/// Gives a relation the owner, privileges, comments, sequences and referencing foreign keys of its
+/// predecessor.
 pub(crate) fn inherit_from_predecessor(catalog: &mut Catalog, old: ObjectId, new: ObjectId) {
     let Some((owner, heir)) =
         catalog.relations.get(&old).map(|r| r.owner.clone()).zip(catalog.relations.get_mut(&new))

@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The node is not the leader; the error's detail is the leader's address, if known. Never shown to users.
+/// The node is not the leader; the error's detail is the leader's address, if known. Never shown to
+/// users.
 pub(crate) const NOT_LEADER: SqlState = SqlState("ED001");
 /// Leadership changed during the request. Never shown to users.
 pub(crate) const INTERRUPTED: SqlState = SqlState("ED002");
@@ -65,16 +66,19 @@ pub enum MetaRequest {
     Promote { node: NodeId },
     /// Resumes quarantined jobs that have missed no input. Replies when that is committed.
     Recover,
-    /// Closes the writers that are not in flight, and compactions of versions below this ID. Needs codec version 11.
+    /// Closes the writers that are not in flight, and compactions of versions below this ID. Needs
+    /// codec version 11.
     AdvanceFence { compactions_below: u64 },
-    /// Holds back the checkpoints of the jobs' domain while a transaction with catalog changes writes its rows. Replies with the jobs' generations.
+    /// Holds back the checkpoints of the jobs' domain while a transaction with catalog changes
+    /// writes its rows. Replies with the jobs' generations.
     OpenGate {
         #[serde(serialize_with = "needs::<15, _, _>")]
         token: u64,
         jobs: BTreeSet<JobId>,
         /// The changes replace some of their plans.
         restarts: bool,
-        /// The transaction's changes, if they rewire jobs. The domain runs the new plans before the gate opens.
+        /// The transaction's changes, if they rewire jobs. The domain runs the new plans before the
+        /// gate opens.
         #[serde(deserialize_with = "since::<19, _, _>", serialize_with = "added_in::<19, _, _>")]
         rewiring: Vec<CatalogChange>,
         /// The rows come in parts, each with a spill barrier.
@@ -83,7 +87,8 @@ pub enum MetaRequest {
     },
     /// Commits what was written since the gate opened, with the changes. `None` rolls it back.
     CloseGate { token: u64, changes: Option<Vec<CatalogChange>> },
-    /// Records a request for a full compaction in the version, where the compactors see it. Needs codec version 18.
+    /// Records a request for a full compaction in the version, where the compactors see it. Needs
+    /// codec version 18.
     Vacuum,
     /// Shows that the session behind a gate is alive. Needs codec version 19.
     ExtendGate { token: u64 },

@@ -1,6 +1,7 @@
 //! Roles and privileges in the replicated state.
 //!
-//! Once any role has a password, all logins need one. `root` must get its password first, to prevent a lockout.
+//! Once any role has a password, all logins need one. `root` must get its password first, to
+//! prevent a lockout.
 
 use crate::command::{ChangeOutcome, ChangeRejection, RejectionCode};
 use crate::state::MetaState;

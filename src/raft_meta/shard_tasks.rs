@@ -1,7 +1,8 @@
 //! Builds and resets in flight on an executor.
 //!
-//! A reset unregisters its jobs at once, but discards their writes only when their shards have exited. A second reset therefore returns
-//! early and cannot replace the first. A rebuild must wait for the first, or it would commit the old writes or lose its own.
+//! A reset unregisters its jobs at once, but discards their writes only when their shards have
+//! exited. A second reset therefore returns early and cannot replace the first. A rebuild must wait
+//! for the first, or it would commit the old writes or lose its own.
 
 use eddyline_env::clock;
 use eddyline_env::spawn::{self, JoinHandle};

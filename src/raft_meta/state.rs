@@ -1,7 +1,8 @@
 //! The replicated state machine: catalog, version, allocators.
 //!
-//! `apply` is a pure function of state and command: no I/O, no clock, no randomness, ordered maps only. Replicas that
-//! applied the same log are equal byte by byte. Every refusal leaves the state as it was.
+//! `apply` is a pure function of state and command: no I/O, no clock, no randomness, ordered maps
+//! only. Replicas that applied the same log are equal byte by byte. Every refusal leaves the state
+//! as it was.
 
 use crate::command::{
     ChangeOutcome, ChangeRejection, EpochCommit, MetaChange, MetaCommand, NewRelation,
@@ -35,8 +36,9 @@ pub struct MetaState {
     pub reserved: Epoch,
     /// Compute nodes by number, with their address (one process so far: empty).
     pub workers: BTreeMap<u64, String>,
-    /// The last committed epoch of each job's newest generations, oldest first. A generation ends with a rollback: epochs that were handed out in it and are
-    /// later than its end are lost, whatever was committed since.
+    /// The last committed epoch of each job's newest generations, oldest first. A generation ends
+    /// with a rollback: epochs that were handed out in it and are later than its end are lost,
+    /// whatever was committed since.
     #[serde(deserialize_with = "codec::since::<6, _, _>")]
     pub generations: PersistentMap<JobId, Vec<(u64, Epoch)>>,
     /// How many commands were applied: says which of two states is newer.
@@ -60,7 +62,8 @@ pub struct MetaState {
     /// The last node id allocated.
     #[serde(deserialize_with = "codec::since::<6, _, _>")]
     pub last_node: u32,
-    /// The newest codec version that every node is known to read; 0: nodes of release b363a0d may take part.
+    /// The newest codec version that every node is known to read; 0: nodes of release b363a0d may
+    /// take part.
     #[serde(
         deserialize_with = "codec::since::<11, _, _>",
         serialize_with = "codec::added_in::<11, _, _>"
@@ -120,8 +123,8 @@ impl MetaState {
         codec::decode(bytes)
     }
 
-    /// Applies a command; `term` is that of its log entry. Returns one outcome per change. A command proposed in another term is rejected
-    /// as a whole, since it was based on stale state.
+    /// Applies a command; `term` is that of its log entry. Returns one outcome per change. A
+    /// command proposed in another term is rejected as a whole, since it was based on stale state.
     pub fn apply(&mut self, command: &MetaCommand, term: u64) -> Vec<ChangeOutcome> {
         self.commands += 1;
         if command.term != term {

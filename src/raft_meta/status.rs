@@ -30,7 +30,8 @@ pub struct DomainStatus {
     /// Its number, since the start of this process.
     pub id: DomainId,
     pub jobs: Vec<JobId>,
-    /// `building`, `running`, `stalled` (the object store takes no checkpoint), `resetting`, `waiting`.
+    /// `building`, `running`, `stalled` (the object store takes no checkpoint), `resetting`,
+    /// `waiting`.
     pub phase: Cow<'static, str>,
     /// Number of its build.
     pub attempt: u64,

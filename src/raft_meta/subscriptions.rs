@@ -43,7 +43,8 @@ impl MetaState {
             .as_mut()
     }
 
-    /// The table that a subscription reads, and its newest commit. `None` for other relations, and while a node would apply commands as an earlier release does.
+    /// The table that a subscription reads, and its newest commit. `None` for other relations, and
+    /// while a node would apply commands as an earlier release does.
     fn subscribed_table(&self, id: ObjectId) -> Option<(TableId, Epoch)> {
         let subscription = self
             .catalog
@@ -56,7 +57,8 @@ impl MetaState {
         Some((table, self.committed(table)))
     }
 
-    /// Retains every commit after the newest one. A compaction that is under way merges only files from before, so it loses none of them.
+    /// Retains every commit after the newest one. A compaction that is under way merges only files
+    /// from before, so it loses none of them.
     fn retain_changes(&mut self, id: ObjectId) {
         let Some(newest) = self
             .subscribed_table(id)
@@ -71,7 +73,8 @@ impl MetaState {
         });
     }
 
-    /// Earlier releases began a subscription's history with the next commit, which may still be to come.
+    /// Earlier releases began a subscription's history with the next commit, which may still be to
+    /// come.
     pub(crate) fn retain_changes_of_all_subscriptions(&mut self) {
         for id in self.catalog.clone().relations.keys() {
             self.retain_changes(*id);
@@ -87,14 +90,16 @@ impl MetaState {
         }
     }
 
-    /// Moves a subscription to a rebuilt relation. Its backfilled rows are not changes, so earlier positions must fail instead of delivering them.
+    /// Moves a subscription to a rebuilt relation. Its backfilled rows are not changes, so earlier
+    /// positions must fail instead of delivering them.
     pub(crate) fn restart_subscription(&mut self, id: ObjectId) {
         let Some(newest) = self.subscribed_table(id) else { return };
         self.start_subscription(id);
         self.change_version(&VersionDelta { history: vec![newest], ..VersionDelta::default() });
     }
 
-    /// Never moves a cursor back: the request of a cancelled statement may arrive after a later one.
+    /// Never moves a cursor back: the request of a cancelled statement may arrive after a later
+    /// one.
     pub(crate) fn advance_cursor(
         &mut self,
         id: ObjectId,

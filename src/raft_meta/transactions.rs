@@ -1,6 +1,7 @@
 //! Transactional DDL in the replicated state: a list of changes is applied whole or not at all.
 //!
-//! A session applies the same list to its own copy of the catalog ([`preview_catalog`]), so it sees exactly what its commit will produce.
+//! A session applies the same list to its own copy of the catalog ([`preview_catalog`]), so it sees
+//! exactly what its commit will produce.
 
 use crate::command::{ChangeOutcome, ChangeRejection, NewRelation, RejectionCode};
 use crate::objects::refresh_source_options;

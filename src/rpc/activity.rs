@@ -1,4 +1,5 @@
-//! Idle timeouts of a socket. They count from the last byte moved, since a large frame on a slow link takes longer than any timeout.
+//! Idle timeouts of a socket. They count from the last byte moved, since a large frame on a slow
+//! link takes longer than any timeout.
 
 use eddyline_env::clock;
 use parking_lot::Mutex;

@@ -1,7 +1,8 @@
 //! One connection: a task that reads frames, a task that writes them, calls and streams in between.
 //!
-//! The reader blocks only on the socket, so credits and responses always get through. The writer fails if the peer accepts no bytes for
-//! [`WRITE_TIMEOUT`]. Each side sends a frame at least every [`HEARTBEAT_INTERVAL`], and closes the connection after [`HEARTBEAT_TIMEOUT`] without a byte.
+//! The reader blocks only on the socket, so credits and responses always get through. The writer
+//! fails if the peer accepts no bytes for [`WRITE_TIMEOUT`]. Each side sends a frame at least every
+//! [`HEARTBEAT_INTERVAL`], and closes the connection after [`HEARTBEAT_TIMEOUT`] without a byte.
 
 use crate::activity::SocketActivity;
 use crate::frame::{FrameKind, MAX_FRAME_BYTES, RpcFrame, protocol_error};
@@ -37,14 +38,16 @@ pub const WRITE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else
 
 /// An idle side sends a heartbeat at this interval.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(400);
-/// The connection fails if nothing is received for this long. Unoptimised code can keep a busy node's runtime from sending for seconds.
+/// The connection fails if nothing is received for this long. Unoptimised code can keep a busy
+/// node's runtime from sending for seconds.
 pub const HEARTBEAT_TIMEOUT: Duration =
     Duration::from_secs(if cfg!(all(debug_assertions, not(test))) { 10 } else { 2 });
 
 /// Serves incoming calls and streams.
 ///
 /// # Contract
-/// Calls and streams run concurrently and in any order. Handlers have no timeout; the caller has a deadline.
+/// Calls and streams run concurrently and in any order. Handlers have no timeout; the caller has a
+/// deadline.
 pub trait RpcHandler: Send + Sync + 'static {
     /// Called after the handshake; an error ends the connection.
     fn admit(&self, _other: &Hello) -> Result<()> {
@@ -65,7 +68,8 @@ pub trait RpcHandler: Send + Sync + 'static {
     }
 }
 
-/// A live connection. Cheap to clone; it ends when the socket breaks or by [`RpcConnection::close`].
+/// A live connection. Cheap to clone; it ends when the socket breaks or by
+/// [`RpcConnection::close`].
 #[derive(Clone)]
 pub struct RpcConnection {
     inner: Arc<ConnectionInner>,
@@ -96,7 +100,8 @@ struct StreamEntry {
 }
 
 impl RpcConnection {
-    /// Performs the handshake and starts the reader and writer tasks. `connected`: this side opened the socket.
+    /// Performs the handshake and starts the reader and writer tasks. `connected`: this side opened
+    /// the socket.
     pub async fn start<T>(
         socket: T,
         own: &Hello,
@@ -150,7 +155,8 @@ impl RpcConnection {
         }
     }
 
-    /// Sends a request and waits at most `wait` for the response. After an `Unavailable` error the request may still have been executed.
+    /// Sends a request and waits at most `wait` for the response. After an `Unavailable` error the
+    /// request may still have been executed.
     pub async fn call(&self, method: u32, payload: Bytes, wait: Duration) -> Result<Bytes> {
         if payload.len() > MAX_CALL_BYTES {
             return Err(Error::internal(format!(

@@ -33,7 +33,8 @@ pub enum FrameKind {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct RpcFrame {
-    /// Number of the call or stream; odd ones are opened by the side that connected, even ones by the other.
+    /// Number of the call or stream; odd ones are opened by the side that connected, even ones by
+    /// the other.
     #[prost(uint64, tag = "1")]
     pub stream: u64,
     /// See [`FrameKind`].

@@ -1,4 +1,5 @@
-//! The first frame of each side: magic, protocol versions, cluster, node. Anything else ends the connection.
+//! The first frame of each side: magic, protocol versions, cluster, node. Anything else ends the
+//! connection.
 
 use crate::frame::{codec, protocol_error};
 use crate::transport::RpcTransport;

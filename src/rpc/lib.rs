@@ -1,10 +1,13 @@
-//! Node-to-node messages: one multiplexed TCP connection per pair, with calls and credit-controlled streams. Knows no payload.
+//! Node-to-node messages: one multiplexed TCP connection per pair, with calls and credit-controlled
+//! streams. Knows no payload.
 //!
-//! Reading order: [`frame`] (bytes on the wire), [`handshake`] (who talks, in which version), [`transport`], [`tls`] with [`pem`], [`connection`] (multiplexing),
-//! [`stream`] (credits), [`server`] and [`peer`] (accept, connect and reconnect).
+//! Reading order: [`frame`] (bytes on the wire), [`handshake`] (who talks, in which version),
+//! [`transport`], [`tls`] with [`pem`], [`connection`] (multiplexing), [`stream`] (credits),
+//! [`server`] and [`peer`] (accept, connect and reconnect).
 //!
-//! Invariants: every queue is bounded or credited; every wait has a deadline; bytes that make no sense end the connection with one
-//! error and touch nothing else; nothing is sent twice (a call whose answer is lost is reported, not repeated).
+//! Invariants: every queue is bounded or credited; every wait has a deadline; bytes that make no
+//! sense end the connection with one error and touch nothing else; nothing is sent twice (a call
+//! whose answer is lost is reported, not repeated).
 
 mod activity;
 pub mod connection;

@@ -1,4 +1,5 @@
-//! A client for one node: connects on demand, reuses the connection, and reconnects after a failure.
+//! A client for one node: connects on demand, reuses the connection, and reconnects after a
+//! failure.
 
 use crate::connection::{RpcConnection, RpcHandler};
 use crate::handshake::{HANDSHAKE_TIMEOUT, LocalEndpoint};

@@ -1,5 +1,6 @@
-//! Streams inside a connection: each direction has a window of bytes; the sender waits for credit, the receiver gives it back as it
-//! consumes. So a slow receiver stops its sender and nobody else, and what is buffered is bounded by the window.
+//! Streams inside a connection: each direction has a window of bytes; the sender waits for credit,
+//! the receiver gives it back as it consumes. So a slow receiver stops its sender and nobody else,
+//! and what is buffered is bounded by the window.
 
 use crate::frame::{FrameKind, RpcFrame, protocol_error};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -101,7 +102,8 @@ impl SendHalf<'_> {
 }
 
 impl SendHalf<'_> {
-    /// Sends a message of any length in fragments, each with a leading continuation flag. Read by [`ReceiveHalf::next_long`].
+    /// Sends a message of any length in fragments, each with a leading continuation flag. Read by
+    /// [`ReceiveHalf::next_long`].
     pub async fn send_long(&self, pieces: &[&[u8]], wait: Duration) -> Result<()> {
         let length: usize = pieces.iter().map(|p| p.len()).sum();
         let mut whole = BytesMut::with_capacity(1 + length);
@@ -139,7 +141,8 @@ impl ReceiveHalf<'_> {
         Ok(Some(whole.freeze()))
     }
 
-    /// The next message; `None` at the end of the stream. Needs no timeout, because heartbeats detect a dead connection.
+    /// The next message; `None` at the end of the stream. Needs no timeout, because heartbeats
+    /// detect a dead connection.
     pub async fn next(&mut self) -> Result<Option<Bytes>> {
         let Some(message) = self.inbox.recv().await.transpose()? else { return Ok(None) };
         *self.shared.received.lock() -= message.len();

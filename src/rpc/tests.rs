@@ -1,4 +1,5 @@
-//! Calls and streams over real sockets and in-memory pipes; garbage, wrong versions and peers that do not read.
+//! Calls and streams over real sockets and in-memory pipes; garbage, wrong versions and peers that
+//! do not read.
 
 use crate::frame::{FrameKind, RpcFrame, codec};
 use crate::handshake::{Hello, exchange_hello};

@@ -1,4 +1,5 @@
-//! Mutual TLS between nodes. Both certificates must be signed by the cluster's CA, and the server's must match its address.
+//! Mutual TLS between nodes. Both certificates must be signed by the cluster's CA, and the server's
+//! must match its address.
 
 use crate::pem;
 use crate::transport::Socket;

@@ -70,7 +70,8 @@ impl CancelToken {
         *self.0.deadline.lock() = deadline;
     }
 
-    /// Like [`Self::check`], but also reads the clock: a statement that computes without yielding can delay its own timer.
+    /// Like [`Self::check`], but also reads the clock: a statement that computes without yielding
+    /// can delay its own timer.
     pub fn check_deadline(&self) -> Result<()> {
         if self.0.deadline.lock().is_some_and(|deadline| clock::now() >= deadline) {
             self.cancel(CancelReason::Timeout);

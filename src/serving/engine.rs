@@ -73,13 +73,15 @@ impl ServingEngine {
             .with_target_partitions(config.threads.max(1))
             .with_batch_size(8192);
         let base = eddyline_expr::registry::session_state().clone();
-        // Streaming plans turn scalar subqueries into joins. Here they run first, so a second row is detected.
+        // Streaming plans turn scalar subqueries into joins. Here they run first, so a second row
+        // is detected.
         let options = options
             .set_bool("datafusion.optimizer.enable_physical_uncorrelated_scalar_subquery", true);
         // The two plans may disagree on what can be NULL; nothing here depends on it.
         let options =
             options.set_bool("datafusion.execution.skip_physical_aggregate_schema_check", true);
-        // A repartition deadlocks while two of its spill files are open (apache/datafusion#24883). This closes a file after each batch.
+        // A repartition deadlocks while two of its spill files are open (apache/datafusion#24883).
+        // This closes a file after each batch.
         let options = options.set_usize("datafusion.execution.max_spill_file_size_bytes", 1);
         let state = SessionStateBuilder::new_from_existing(base)
             .with_config(options)

@@ -1,7 +1,8 @@
 //! Makes joins cancellable: a single poll may compare billions of pairs.
 //!
-//! A join's output passes through an operator that yields periodically, and its condition checks for cancellation.
-//! The conditions of joins and filters are also evaluated in parts where their intermediate values are large.
+//! A join's output passes through an operator that yields periodically, and its condition checks
+//! for cancellation. The conditions of joins and filters are also evaluated in parts where their
+//! intermediate values are large.
 
 use crate::cancel::CancelToken;
 use crate::failure::{from_datafusion, into_datafusion};

@@ -1,6 +1,8 @@
-//! Which part of a table a predicate needs: equalities and ranges on a prefix of the key, as ranges of table keys.
+//! Which part of a table a predicate needs: equalities and ranges on a prefix of the key, as ranges
+//! of table keys.
 //!
-//! The ranges may hold more rows than the predicate wants, never fewer: the predicate itself is still evaluated afterwards.
+//! The ranges may hold more rows than the predicate wants, never fewer: the predicate itself is
+//! still evaluated afterwards.
 
 use crate::reader::TableKeyRange;
 use arrow::array::ArrayRef;
@@ -51,8 +53,8 @@ pub(crate) fn is_bounded(desc: &TableDesc, filters: &[Expr]) -> bool {
         .is_some_and(|(c, key)| c.lower.is_some() && c.upper.is_some() && !key.descending)
 }
 
-/// The key ranges that hold all rows of `vnodes` that satisfy `filters`, in key order; an empty list: no row can satisfy them.
-/// Filters refer to columns by name.
+/// The key ranges that hold all rows of `vnodes` that satisfy `filters`, in key order; an empty
+/// list: no row can satisfy them. Filters refer to columns by name.
 pub fn ranges(
     desc: &TableDesc,
     filters: &[Expr],
@@ -68,7 +70,8 @@ pub fn ranges(
     }
     let points = points(&constraints);
     let width = points.first().map_or(0, Vec::len);
-    // The column after the fixed prefix may have bounds. They match the byte order only if it is ascending.
+    // The column after the fixed prefix may have bounds. They match the byte order only if it is
+    // ascending.
     let next = constraints.get(width).filter(|_| !desc.key[width].descending);
     let bounds = next
         .map(|c| (c.lower.clone(), c.upper.clone()))
@@ -108,7 +111,8 @@ pub fn vnode_range(vnodes: std::ops::Range<VNode>) -> TableKeyRange {
     (Bound::Included(vnodes.start.to_be_bytes().to_vec()), end)
 }
 
-/// The keys that start with the given values of the first key columns, which must cover the distribution.
+/// The keys that start with the given values of the first key columns, which must cover the
+/// distribution.
 pub fn prefix_range(desc: &TableDesc, values: &[ScalarValue]) -> Result<TableKeyRange> {
     let owner = owner(desc, values)?.ok_or_else(|| {
         eddyline_types::Error::internal("a key prefix must cover the distribution")
@@ -138,7 +142,8 @@ fn in_vnode(vnode: VNode, low: &[u8], high: &Option<Vec<u8>>) -> TableKeyRange {
     (Bound::Included(with(low)), end)
 }
 
-/// Lower bound (inclusive) and upper bound (exclusive; `None`: the end of the vnode) of the memcomparable part.
+/// Lower bound (inclusive) and upper bound (exclusive; `None`: the end of the vnode) of the
+/// memcomparable part.
 fn key_bounds(
     desc: &TableDesc,
     point: &[ScalarValue],
@@ -163,7 +168,8 @@ fn key_bounds(
     Ok((low, high))
 }
 
-/// The smallest bytes that are larger than everything that starts with `prefix`; `None`: there are none.
+/// The smallest bytes that are larger than everything that starts with `prefix`; `None`: there are
+/// none.
 fn successor(mut prefix: Vec<u8>) -> Option<Vec<u8>> {
     while let Some(last) = prefix.pop() {
         if last < u8::MAX {
@@ -244,7 +250,8 @@ fn collect(desc: &TableDesc, filter: &Expr, constraints: &mut [KeyColumnConstrai
                 return;
             };
             let data_type = column_type(desc, position);
-            // A NULL in the list matches nothing; a value that the column cannot have makes the list useless here.
+            // A NULL in the list matches nothing; a value that the column cannot have makes the
+            // list useless here.
             let values = values
                 .into_iter()
                 .filter(|v| !v.is_null())
@@ -350,7 +357,8 @@ fn key_position(desc: &TableDesc, expr: &Expr) -> Option<usize> {
         Expr::ScalarFunction(call) if call.name() == CANONICAL => {
             key_position(desc, &call.args[0]).filter(|at| desc.key[*at].is_canonical)
         }
-        // A widening cast of the column compares like the column with a value that fits into its type.
+        // A widening cast of the column compares like the column with a value that fits into its
+        // type.
         Expr::Cast(cast) => {
             let position = key_position(desc, &cast.expr)?;
             widens(column_type(desc, position), cast.field.data_type()).then_some(position)

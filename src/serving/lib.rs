@@ -1,9 +1,12 @@
-//! Serving: SELECT over pinned snapshots, point reads, the rows of DML statements, and the system's tables.
+//! Serving: SELECT over pinned snapshots, point reads, the rows of DML statements, and the system's
+//! tables.
 //!
-//! Reading order: [`engine`] (the handle), [`pin`] (read points), [`reader`] (one relation at one epoch), [`key_range`] (scan pruning),
-//! [`provider`] and [`query`] (DataFusion execution), `physical` (plan rewrites), [`lookup`] (point reads), [`write`](mod@write) (DML and
-//! constraints), [`feed`] (change feeds), `vector_index_cache`, `term_index`, [`cancel`], [`failure`], [`system`] (system catalogs).
-//! Handling SQL text, sending writes to the actors and waiting for commits belong to the session crate.
+//! Reading order: [`engine`] (the handle), [`pin`] (read points), [`reader`] (one relation at one
+//! epoch), [`key_range`] (scan pruning), [`provider`] and [`query`] (DataFusion execution),
+//! `physical` (plan rewrites), [`lookup`] (point reads), [`write`](mod@write) (DML and
+//! constraints), [`feed`] (change feeds), `vector_index_cache`, `term_index`, [`cancel`],
+//! [`failure`], [`system`] (system catalogs). Handling SQL text, sending writes to the actors and
+//! waiting for commits belong to the session crate.
 
 pub mod cancel;
 mod cost;

@@ -15,7 +15,8 @@ use std::sync::Arc;
 pub struct PointRead<'a> {
     /// A table or materialized view.
     pub relation: ObjectId,
-    /// Values of the first key columns of its table, each of the column's type; they cover the distribution. A NULL matches nothing.
+    /// Values of the first key columns of its table, each of the column's type; they cover the
+    /// distribution. A NULL matches nothing.
     pub key: Vec<ScalarValue>,
     /// Whether `key` has all key columns.
     pub whole_key: bool,

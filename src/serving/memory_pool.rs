@@ -7,8 +7,9 @@ use datafusion::execution::memory_pool::{
 
 /// A fair pool that the final merge of a sort may overdraw by half.
 ///
-/// Each partition's merge of spilled runs reserves all that it can get, at twice its real size. The merge of the partitions needs a few batches
-/// more, cannot spill, and asks for them after it has returned rows, when the query can no longer restart.
+/// Each partition's merge of spilled runs reserves all that it can get, at twice its real size. The
+/// merge of the partitions needs a few batches more, cannot spill, and asks for them after it has
+/// returned rows, when the query can no longer restart.
 #[derive(Debug)]
 pub(crate) struct QueryMemoryPool {
     fair: FairSpillPool,

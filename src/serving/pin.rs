@@ -1,8 +1,10 @@
 //! Read points: a consistent set of catalog, frontiers and store snapshot.
 //!
-//! Invariant: a [`ReadPoint`]'s snapshot holds every row of its relations at the frontier it gives for them. The store's buffer may lose rows when a
-//! domain is rolled back, and superseded rows when a version is installed; in both cases the frontiers change too. So a pin reads the frontiers before
-//! and after it takes the snapshot, and starts again if those of the relations that it is for are not the same.
+//! Invariant: a [`ReadPoint`]'s snapshot holds every row of its relations at the frontier it gives
+//! for them. The store's buffer may lose rows when a domain is rolled back, and superseded rows
+//! when a version is installed; in both cases the frontiers change too. So a pin reads the
+//! frontiers before and after it takes the snapshot, and starts again if those of the relations
+//! that it is for are not the same.
 
 use crate::write::changes::WriteSet;
 use crate::write::reads::ReadLog;
@@ -12,13 +14,15 @@ use eddyline_store::{Store, StoreSnapshot};
 use eddyline_types::{Epoch, Error, JobId, ObjectId, Result};
 use std::sync::Arc;
 
-/// How often a pin starts again before it gives up; each attempt takes microseconds, frontiers move a few times a second.
+/// How often a pin starts again before it gives up; each attempt takes microseconds, frontiers move
+/// a few times a second.
 const ATTEMPTS: usize = 1000;
 
 /// A relation has only part of a source's transaction.
 const INCOMPLETE: eddyline_types::SqlState = eddyline_types::SqlState("55P03");
 
-/// Whether a read failed because its relation has only part of a source's transaction. Lock errors share the SQLSTATE.
+/// Whether a read failed because its relation has only part of a source's transaction. Lock errors
+/// share the SQLSTATE.
 pub fn is_incomplete(error: &Error) -> bool {
     error.sqlstate() == INCOMPLETE && error.kind() == eddyline_types::ErrorKind::Unavailable
 }
@@ -28,8 +32,8 @@ pub trait ClusterView: Send + Sync {
     /// The current catalog.
     fn catalog(&self) -> Arc<Catalog>;
 
-    /// The frontiers of all jobs. A rollback must show here before the store discards the rolled-back rows, and a newly
-    /// collected epoch only after all its rows are in the store.
+    /// The frontiers of all jobs. A rollback must show here before the store discards the
+    /// rolled-back rows, and a newly collected epoch only after all its rows are in the store.
     fn frontiers(&self) -> Arc<Frontiers>;
 
     /// The replacements that are being built, which `catalog` may hide.
@@ -65,7 +69,8 @@ pub struct ReadPoint {
     snapshot: StoreSnapshot,
     freshness: ReadFreshness,
     changes: WriteSet,
-    /// For a transaction's snapshot: the relations that it has created since, and where they are read.
+    /// For a transaction's snapshot: the relations that it has created since, and where they are
+    /// read.
     newer: Option<Arc<(Vec<ObjectId>, ReadPoint)>>,
     log: Option<Arc<ReadLog>>,
     /// The changes, and the deletion of rows that others have locked.
@@ -74,7 +79,8 @@ pub struct ReadPoint {
 }
 
 impl ReadPoint {
-    /// Pins a point that is consistent for the given relations. Others are readable without that guarantee, which suffices for system tables.
+    /// Pins a point that is consistent for the given relations. Others are readable without that
+    /// guarantee, which suffices for system tables.
     pub fn pin(
         view: &dyn ClusterView,
         store: &Store,
@@ -129,7 +135,8 @@ impl ReadPoint {
         ReadPoint { frontiers: Arc::new(frontiers), ..self }
     }
 
-    /// This snapshot with the catalog of a later point, which also gives the rows of relations that the transaction has `created`.
+    /// This snapshot with the catalog of a later point, which also gives the rows of relations that
+    /// the transaction has `created`.
     pub fn continued(&self, now: ReadPoint, created: Vec<ObjectId>) -> Self {
         let catalog = now.catalog.clone();
         ReadPoint {
@@ -222,7 +229,8 @@ impl ReadPoint {
             return Err(Error::new(eddyline_types::ErrorKind::Unavailable, INCOMPLETE, message)
                 .with_hint("Retry when it is complete."));
         }
-        // The snapshot keeps only the newest row of what is committed in it, so nothing below that can be read.
+        // The snapshot keeps only the newest row of what is committed in it, so nothing below that
+        // can be read.
         let committed = self.committed(relation);
         Ok(match self.freshness {
             ReadFreshness::Latest => frontier.collected.max(committed),
@@ -239,7 +247,8 @@ impl ReadPoint {
             .map_or(Epoch::ZERO, |t| self.holding(relation).snapshot.committed(t))
     }
 
-    /// The usable indexes of a relation: those that are up to date, and none if the transaction has changed it.
+    /// The usable indexes of a relation: those that are up to date, and none if the transaction has
+    /// changed it.
     pub fn indexes(&self, of: ObjectId) -> impl Iterator<Item = ObjectId> {
         let readable = self
             .catalog

@@ -1,4 +1,5 @@
-//! A relation as a DataFusion table: projection, key ranges and limit are pushed into the scan; partitions are ranges of vnodes.
+//! A relation as a DataFusion table: projection, key ranges and limit are pushed into the scan;
+//! partitions are ranges of vnodes.
 
 use crate::key_range;
 use crate::physical::{RelationScanExec, TermScan};

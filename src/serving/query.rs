@@ -173,8 +173,9 @@ fn without_coalesce(plan: LogicalPlan) -> datafusion::common::Result<LogicalPlan
     Ok(done?.data)
 }
 
-/// Whether planning or running a plan may overflow an ordinary query thread's stack. Sizes count, not depths: the optimizer turns
-/// balanced conjunctions into chains and merges the expressions of stacked nodes.
+/// Whether planning or running a plan may overflow an ordinary query thread's stack. Sizes count,
+/// not depths: the optimizer turns balanced conjunctions into chains and merges the expressions of
+/// stacked nodes.
 fn is_deep(plan: &LogicalPlan) -> bool {
     use datafusion::common::tree_node::TreeNodeRecursion::{Continue, Stop};
     const LIMIT: usize = 600;
@@ -200,9 +201,11 @@ fn is_deep(plan: &LogicalPlan) -> bool {
 const SERIAL_BATCH_ROWS: usize = 512;
 const RELEASE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
-/// After a sort has run out of memory: switches to one partition and small batches, unless that was tried.
+/// After a sort has run out of memory: switches to one partition and small batches, unless that was
+/// tried.
 ///
-/// Each partition's merge of spilled runs takes all memory that it can get, which may leave none for the others.
+/// Each partition's merge of spilled runs takes all memory that it can get, which may leave none
+/// for the others.
 fn fall_back_to_serial_sort(
     state: &mut SessionState,
     first: Option<&datafusion::common::Result<RecordBatch>>,
@@ -366,7 +369,8 @@ pub fn guarded(
     Box::pin(guarded)
 }
 
-/// The batch with exactly this schema. Types may differ in what the optimizer is free to choose (a view type, a time zone's spelling).
+/// The batch with exactly this schema. Types may differ in what the optimizer is free to choose (a
+/// view type, a time zone's spelling).
 fn conform(batch: RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
     if batch.schema_ref() == schema {
         return Ok(batch);
@@ -388,7 +392,8 @@ fn conform(batch: RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
         });
     }
     let options = arrow::array::RecordBatchOptions::new().with_row_count(Some(rows));
-    // The result's nullability may differ from the planned one because of outer joins and parameters.
+    // The result's nullability may differ from the planned one because of outer joins and
+    // parameters.
     match RecordBatch::try_new_with_options(schema.clone(), columns.clone(), &options) {
         Ok(batch) => Ok(batch),
         Err(e) => Err(Error::internal(format!("query result does not fit its description: {e}"))),
@@ -443,7 +448,8 @@ pub fn bind_parameters(plan: LogicalPlan, parameters: &[ArrayRef]) -> Result<Log
     Ok(plan.map_err(from_datafusion)?.data)
 }
 
-/// Replaces the relations of a plan by scans at the point's epochs, or at those that the query names, in subqueries too.
+/// Replaces the relations of a plan by scans at the point's epochs, or at those that the query
+/// names, in subqueries too.
 pub fn resolve(plan: LogicalPlan, point: &ReadPoint) -> Result<LogicalPlan> {
     let moments = LazyCell::new(AsOfResolver::now);
     let resolved = plan.map_all_up(|node| {

@@ -1,6 +1,8 @@
-//! Rows of one relation at one epoch: maps the relation's columns to its table's and turns stored multiplicities into rows.
+//! Rows of one relation at one epoch: maps the relation's columns to its table's and turns stored
+//! multiplicities into rows.
 //!
-//! A table without a key (`MaterializeMode::Multiset`) stores each row's multiplicity in an extra last column, `_weight`.
+//! A table without a key (`MaterializeMode::Multiset`) stores each row's multiplicity in an extra
+//! last column, `_weight`.
 
 use crate::pin::MissingValue;
 use crate::pin::ReadPoint;
@@ -25,7 +27,8 @@ use std::sync::Arc;
 /// A range of table keys.
 pub type TableKeyRange = (Bound<Vec<u8>>, Bound<Vec<u8>>);
 
-/// Rows of an expanded batch at most, so that one row with a huge multiplicity does not fill the memory.
+/// Rows of an expanded batch at most, so that one row with a huge multiplicity does not fill the
+/// memory.
 const EXPANDED_ROWS: usize = 8192;
 
 /// Scans and point reads of one relation at one epoch. Cheap to clone.
@@ -177,7 +180,8 @@ impl RelationReader {
         self.epoch
     }
 
-    /// Rows of some key ranges, one range after the other: the given columns of the relation, in order; `limit` is a hint to stop early.
+    /// Rows of some key ranges, one range after the other: the given columns of the relation, in
+    /// order; `limit` is a hint to stop early.
     pub fn scan(
         &self,
         ranges: Vec<TableKeyRange>,
@@ -212,7 +216,8 @@ impl RelationReader {
             .boxed()
     }
 
-    /// Scans the stored rows that the transaction has not changed, then the rows that it has written.
+    /// Scans the stored rows that the transaction has not changed, then the rows that it has
+    /// written.
     fn scan_changed(
         &self,
         changes: &Arc<TableWriteSet>,
@@ -249,7 +254,8 @@ impl RelationReader {
         Ok(Box::pin(untouched.chain(futures::stream::once(async move { Ok(own) }))))
     }
 
-    /// Rows of some table keys: position in `keys` and row, positions ascending. A key of a multiset gives as many rows as it has.
+    /// Rows of some table keys: position in `keys` and row, positions ascending. A key of a
+    /// multiset gives as many rows as it has.
     pub async fn get(
         &self,
         keys: &BinaryArray,
@@ -313,7 +319,8 @@ impl RelationReader {
         self.changes.is_none() && self.log.is_none()
     }
 
-    /// See [`StoreSnapshot::read_window`]. Only for a reader that [has only stored rows](Self::has_only_stored_rows).
+    /// See [`StoreSnapshot::read_window`]. Only for a reader that [has only stored
+    /// rows](Self::has_only_stored_rows).
     pub(crate) async fn read_window(
         &self,
         window: &KeyWindow,
@@ -326,7 +333,8 @@ impl RelationReader {
         Ok(page)
     }
 
-    /// See [`StoreSnapshot::read_prefixes`]. Only for a reader that [has only stored rows](Self::has_only_stored_rows).
+    /// See [`StoreSnapshot::read_prefixes`]. Only for a reader that [has only stored
+    /// rows](Self::has_only_stored_rows).
     pub(crate) async fn read_prefixes(
         &self,
         prefixes: &[&[u8]],
@@ -346,7 +354,8 @@ impl RelationReader {
         self.snapshot.row_versions(self.desc.id, self.epoch)
     }
 
-    /// The rows in memory that the transaction has written, with all columns; `None`: it has changed none.
+    /// The rows in memory that the transaction has written, with all columns; `None`: it has
+    /// changed none.
     pub fn own_rows(&self) -> Result<Option<RecordBatch>> {
         let all: Vec<usize> = (0..self.relation.columns.len()).collect();
         self.changes

@@ -1,4 +1,5 @@
-//! The node's cache of relation statistics. They are sampled when a plan first needs them, and again once the relation has changed enough.
+//! The node's cache of relation statistics. They are sampled when a plan first needs them, and
+//! again once the relation has changed enough.
 
 use crate::reader::RelationReader;
 use eddyline_env::clock;

@@ -10,7 +10,8 @@ use eddyline_types::key::{KeyOrder, key_order, prefix_end, take_keys};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 
-/// Entries that are read for each part of an intersection in the first round, and their growth in each further one.
+/// Entries that are read for each part of an intersection in the first round, and their growth in
+/// each further one.
 const FIRST_ENTRIES: usize = 512;
 const GROWTH: usize = 16;
 /// Checking a row costs about as much as reading so many entries.
@@ -26,7 +27,8 @@ pub(crate) struct TermCandidates {
     pub is_exact: bool,
 }
 
-/// The rows that have some terms, by the columns of their keys. They are distinct, and get their vnodes only at the end of a search.
+/// The rows that have some terms, by the columns of their keys. They are distinct, and get their
+/// vnodes only at the end of a search.
 struct Postings {
     columns: Vec<ArrayRef>,
     is_exact: bool,
@@ -158,7 +160,8 @@ impl TermIndex<'_> {
         })
     }
 
-    /// Starts with the rare parts. A part that is far more common than the rows found so far is left to the caller's check.
+    /// Starts with the rare parts. A part that is far more common than the rows found so far is
+    /// left to the caller's check.
     async fn intersection(
         &self,
         parts: &[TermQuery],

@@ -1,4 +1,5 @@
-//! Tests of the serving engine over an in-memory store, with a fake catalog and frontiers and plans built without SQL.
+//! Tests of the serving engine over an in-memory store, with a fake catalog and frontiers and plans
+//! built without SQL.
 
 use crate::cancel::CancelToken;
 use crate::engine::{ServingConfig, ServingEngine};
@@ -56,7 +57,8 @@ struct ServingFixture {
     serving: ServingEngine,
 }
 
-/// `t (k bigint, s varchar, v bigint)` with key (k, s), distributed by k; or without a key, with weights.
+/// `t (k bigint, s varchar, v bigint)` with key (k, s), distributed by k; or without a key, with
+/// weights.
 fn relation(id: u32, name: &str, kind: RelationKind, keyed: bool) -> (Relation, TableDesc) {
     let mut columns = vec![
         ColumnDef::new("k", DataType::Int64),
@@ -351,7 +353,8 @@ async fn rows_without_a_key_come_as_often_as_they_are_there() {
     assert!(!starred.contains("_weight"), "{starred}");
 }
 
-/// Random rows and predicates: what is pushed into key ranges finds the same rows as evaluating the predicate on all of them.
+/// Random rows and predicates: what is pushed into key ranges finds the same rows as evaluating the
+/// predicate on all of them.
 #[tokio::test]
 async fn pushed_predicates_find_what_filters_find() {
     let seed = eddyline_env::random::next_u64();

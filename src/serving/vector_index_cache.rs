@@ -1,4 +1,5 @@
-//! This frontend's copies of the graphs of vector indexes. A search first replays the pages that its epoch has and the copy lacks.
+//! This frontend's copies of the graphs of vector indexes. A search first replays the pages that
+//! its epoch has and the copy lacks.
 //!
 //! A segment that a writer of this node has in memory is searched there, and gets no copy.
 //! The copies take their memory from the pool of queries. An index that does not fit is not used.
@@ -157,7 +158,8 @@ impl VectorIndexCache {
                 .clone()
         };
         if indexes.get(&index).is_some_and(|copy| copy.version > version) {
-            // An older snapshot can use the newer graphs, unless one of its segments was rebuilt since.
+            // An older snapshot can use the newer graphs, unless one of its segments was rebuilt
+            // since.
             return Ok(heads
                 .iter()
                 .map(|(head, is_copied)| {
@@ -186,7 +188,8 @@ impl VectorIndexCache {
         Ok(Some(segments))
     }
 
-    /// The keys of up to `ef` approximate nearest neighbors, nearest first. `None` if the index is unusable.
+    /// The keys of up to `ef` approximate nearest neighbors, nearest first. `None` if the index is
+    /// unusable.
     pub(crate) async fn nearest(
         &self,
         point: &ReadPoint,

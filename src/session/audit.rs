@@ -1,4 +1,5 @@
-//! Audit events: logins, DDL and privilege changes. All are logged; `eddy_catalog.audit` shows this node's most recent ones.
+//! Audit events: logins, DDL and privilege changes. All are logged; `eddy_catalog.audit` shows this
+//! node's most recent ones.
 
 use crate::frontend::SessionOptions;
 use eddyline_env::clock;

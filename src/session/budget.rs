@@ -1,7 +1,9 @@
-//! Accounting of client memory outside queries: messages, request bodies, prepared statements, incoming rows and notifications.
+//! Accounting of client memory outside queries: messages, request bodies, prepared statements,
+//! incoming rows and notifications.
 //!
-//! All clients share one budget. A client may hold as much as it leaves free, so the first gets at most half and small requests always
-//! succeed. A user's clients together must leave free a third of what they hold, which keeps room for other users.
+//! All clients share one budget. A client may hold as much as it leaves free, so the first gets at
+//! most half and small requests always succeed. A user's clients together must leave free a third
+//! of what they hold, which keeps room for other users.
 
 use eddyline_env::clock;
 use eddyline_expr::memory;
@@ -84,7 +86,8 @@ impl ClientMemoryBudget {
         self.0.held.load(Ordering::Relaxed)
     }
 
-    /// Whether sessions may keep more plans, which must leave most of the budget to running statements.
+    /// Whether sessions may keep more plans, which must leave most of the budget to running
+    /// statements.
     pub(crate) fn has_room_for_caches(&self) -> bool {
         self.held() < self.0.limit / 8
     }
@@ -136,7 +139,8 @@ impl MemoryCharge {
         self.bytes
     }
 
-    /// Resizes the reservation. Fails with 53200 and leaves it unchanged if the budget is exhausted.
+    /// Resizes the reservation. Fails with 53200 and leaves it unchanged if the budget is
+    /// exhausted.
     pub fn resize(&mut self, bytes: usize) -> Result<()> {
         if bytes > self.bytes && !self.account.take(bytes - self.bytes) {
             return Err(self.refused(bytes));

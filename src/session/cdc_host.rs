@@ -1,4 +1,5 @@
-//! The node's services for a CDC reader: durable offsets, schema changes, and blocking reads of a partly applied transaction.
+//! The node's services for a CDC reader: durable offsets, schema changes, and blocking reads of a
+//! partly applied transaction.
 
 use crate::frontend::{ClientProtocol, Frontend, SessionOptions};
 use arrow::array::{AsArray, BinaryArray};

@@ -1,6 +1,8 @@
-//! The one place where a connector gets its secrets and is authorized: when it is created or altered, and each time it opens.
+//! The one place where a connector gets its secrets and is authorized: when it is created or
+//! altered, and each time it opens.
 //!
-//! The checks are made on the resolved options, with the privileges that the relation's owner has at that moment.
+//! The checks are made on the resolved options, with the privileges that the relation's owner has
+//! at that moment.
 
 use crate::frontend::Frontend;
 use crate::session_catalog::SessionCatalog;
@@ -52,7 +54,8 @@ impl ConnectorAuthorizer<'_> {
         before: Option<&BTreeMap<String, String>>,
     ) -> Result<AuthorizedConnector> {
         let owner = ConnectorOwner::new(self.catalog, &relation.owner);
-        // The transaction that stages a relation has checked it, perhaps against objects that are not committed yet.
+        // The transaction that stages a relation has checked it, perhaps against objects that are
+        // not committed yet.
         if !owner.is_superuser() && !self.catalog.staged.contains_key(&relation.id) {
             if let Some((connection, own)) = eddyline_sql::connection_of(&relation.definition) {
                 owner.check_connection(spec, &connection, &own, before)?;
@@ -62,7 +65,8 @@ impl ConnectorAuthorizer<'_> {
         self.resolve(&relation.owner, relation.id, spec)
     }
 
-    /// Reveals the secrets of a connector whose owner may use them, and checks the files and stores that it then names.
+    /// Reveals the secrets of a connector whose owner may use them, and checks the files and stores
+    /// that it then names.
     pub(crate) fn resolve(
         &self,
         owner: &str,
@@ -83,7 +87,8 @@ impl ConnectorAuthorizer<'_> {
         })
     }
 
-    /// An endpoint for the model calls of a view or sink. The call may stand in a view that it reads, which has its own owner's privileges.
+    /// An endpoint for the model calls of a view or sink. The call may stand in a view that it
+    /// reads, which has its own owner's privileges.
     pub fn endpoint(
         &self,
         relation: &Relation,
@@ -138,7 +143,8 @@ impl Frontend {
     }
 }
 
-/// A session's catalog as the system tables see it: with today's names in definitions, and without credentials.
+/// A session's catalog as the system tables see it: with today's names in definitions, and without
+/// credentials.
 pub(crate) struct RedactedView {
     view: Arc<SessionCatalog>,
     /// The last catalog, and the same redacted.

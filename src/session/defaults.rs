@@ -14,8 +14,8 @@ use eddyline_serving::CancelToken;
 use eddyline_types::ObjectId;
 use std::sync::Arc;
 
-/// The defaults of those columns that have one. Each is planned when it is needed, so `now()` is the time of the batch.
-/// `schema` is their table's, as the catalog names it.
+/// The defaults of those columns that have one. Each is planned when it is needed, so `now()` is
+/// the time of the batch. `schema` is their table's, as the catalog names it.
 pub fn column_defaults(
     catalog: &Arc<Catalog>,
     schema: &str,
@@ -59,7 +59,8 @@ pub fn current_defaults(
 }
 
 impl Session {
-    /// Adds warnings about rows that the session has written to the error records of their table. The rows stay if that fails.
+    /// Adds warnings about rows that the session has written to the error records of their table.
+    /// The rows stay if that fails.
     pub async fn record_warnings(&mut self, table: ObjectId, warnings: Vec<ErrorRecord>) {
         if warnings.is_empty() || self.frontend.catalog().codec < EVENT_TIME_CODEC {
             return;

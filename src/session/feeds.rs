@@ -96,7 +96,8 @@ impl Session {
         })
     }
 
-    /// The name under which a subscription keeps this user's cursor. A role that does not own the subscription has cursors of its own.
+    /// The name under which a subscription keeps this user's cursor. A role that does not own the
+    /// subscription has cursors of its own.
     pub(crate) fn stored_cursor_name(&self, subscription: ObjectId, name: &str) -> String {
         if self.frontend.catalog().owns(self.user(), &PrivilegeObject::Relation(subscription)) {
             return name.to_owned();
@@ -141,7 +142,8 @@ impl ChangeFeed {
         self.follower.position()
     }
 
-    /// Why changes are missing, if the relation was stalled or had failed at the last health sample.
+    /// Why changes are missing, if the relation was stalled or had failed at the last health
+    /// sample.
     pub fn warning(&self) -> Option<String> {
         let report = self.frontend.monitor().report();
         let problem = report
@@ -151,7 +153,8 @@ impl ChangeFeed {
         Some(problem.cause(&self.frontend.catalog(), &self.user))
     }
 
-    /// An opaque tag of the relation that has the feed's name, and of its columns, as of [`Self::refresh_definition`].
+    /// An opaque tag of the relation that has the feed's name, and of its columns, as of
+    /// [`Self::refresh_definition`].
     pub fn definition(&self) -> String {
         definition_tag(&self.named)
     }
@@ -182,7 +185,8 @@ impl ChangeFeed {
         self.follower.has_delivered(upto)
     }
 
-    /// Like `next`, for a feed that ends at an epoch. An idle relation reaches it only if it is asked to commit.
+    /// Like `next`, for a feed that ends at an epoch. An idle relation reaches it only if it is
+    /// asked to commit.
     pub(crate) async fn next_up_to(&mut self, end: Epoch) -> Result<FeedEvent> {
         if end == Epoch::MAX {
             return self.next().await;

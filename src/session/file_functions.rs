@@ -1,4 +1,5 @@
-//! Files for `read_csv()` and its like. The binder cannot wait for I/O: it notes the files that it needs, and runs again once they are sampled.
+//! Files for `read_csv()` and its like. The binder cannot wait for I/O: it notes the files that it
+//! needs, and runs again once they are sampled.
 
 use crate::connectors::AuthorizedConnector;
 use crate::outcome::Notice;
@@ -20,10 +21,12 @@ const MAX_SCHEMAS: usize = 128;
 pub(crate) struct FileSchemas {
     /// The newest first.
     known: Vec<(ConnectorSpec, InferredSchema)>,
-    /// While a statement is prepared: how many of those are its own. It uses no others, since files change.
+    /// While a statement is prepared: how many of those are its own. It uses no others, since files
+    /// change.
     pub fresh: Option<usize>,
     missed: Mutex<Option<ConnectorSpec>>,
-    /// By the time of the statement that reads them, so that its scans of one table see one snapshot.
+    /// By the time of the statement that reads them, so that its scans of one table see one
+    /// snapshot.
     snapshots: Arc<tokio::sync::Mutex<Vec<(u64, ConnectorSpec, Arc<IcebergQuery>)>>>,
 }
 

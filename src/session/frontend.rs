@@ -62,7 +62,8 @@ pub struct FrontendLimits {
     pub client_memory_bytes: usize,
     /// Parallelism of one query.
     pub query_threads: usize,
-    /// How long a statement waits for its commit before it gives up with 57014 (the change may still be committed).
+    /// How long a statement waits for its commit before it gives up with 57014 (the change may
+    /// still be committed).
     pub commit_timeout: Duration,
     /// Server-wide defaults of session variables.
     pub session_defaults: Vec<(String, String)>,
@@ -177,7 +178,8 @@ struct FrontendInner {
     projections: Arc<DatabaseCatalogs>,
     relay: NotificationRelay,
     shared_plans: SharedPlans,
-    /// By user. Each REST request opens a session, and building its variables would take longer than a lookup.
+    /// By user. Each REST request opens a session, and building its variables would take longer
+    /// than a lookup.
     default_variables: parking_lot::Mutex<std::collections::BTreeMap<String, SessionVariables>>,
 }
 
@@ -269,13 +271,14 @@ impl Frontend {
         self.inner.node
     }
 
-    /// Opens a session. Errors: unknown database (3D000), too many sessions (53300), an invalid setting (22023).
+    /// Opens a session. Errors: unknown database (3D000), too many sessions (53300), an invalid
+    /// setting (22023).
     pub fn open(&self, options: SessionOptions) -> Result<Session> {
         Session::open(self.clone(), options)
     }
 
-    /// Cancels a session's running statement with 57014. Returns `false` for an unknown session or a wrong secret.
-    /// As in PostgreSQL, the requesting client gets no response.
+    /// Cancels a session's running statement with 57014. Returns `false` for an unknown session or
+    /// a wrong secret. As in PostgreSQL, the requesting client gets no response.
     pub fn cancel(&self, key: CancelKey) -> bool {
         self.inner.registry.cancel(key)
     }
@@ -373,7 +376,8 @@ impl Frontend {
             .map(str::to_owned)
     }
 
-    /// Whether a user may see why the jobs of some relations failed. Any job in one of their domains may be the cause.
+    /// Whether a user may see why the jobs of some relations failed. Any job in one of their
+    /// domains may be the cause.
     pub(crate) fn may_see_failures(&self, user: &str, relations: &[ObjectId]) -> bool {
         let catalog = self.catalog();
         let own: Vec<JobId> = relations

@@ -13,7 +13,8 @@ use std::time::Duration;
 
 /// How long a report serves further readers.
 const REPORT_LIFETIME: Duration = Duration::from_millis(100);
-/// The bounds of the time between two samples. Between them, sampling takes a five-hundredth of the time.
+/// The bounds of the time between two samples. Between them, sampling takes a five-hundredth of the
+/// time.
 const SAMPLE_INTERVALS: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(10)];
 const SNAPSHOT_TOO_OLD: SqlState = SqlState("72000");
 

@@ -1,11 +1,13 @@
-//! Statement execution, shared by the Postgres wire and REST: from text and parameters to a tag, batches and notices.
+//! Statement execution, shared by the Postgres wire and REST: from text and parameters to a tag,
+//! batches and notices.
 //!
-//! Reading order: [`frontend`] (shared state), [`session`] (one client), [`prepared`] (binding), [`run`] (execution), `write` (DML),
-//! `ddl` and `session_catalog`, [`transaction`], `control` (advisory locks, NOTIFY), [`variables`], [`outcome`] (results), `meta_client`,
-//! `registry` (open sessions), [`feeds`], [`budget`] (client memory), `audit`, and for authentication [`login`], [`scram`], `tokens`,
-//! `login_throttle` and [`tls`].
-//! This crate speaks no protocol: parameters come in as Arrow arrays of one row, results go out as Arrow batches. Layer 5, see
-//! docs/decisions/0004-session-crate.md.
+//! Reading order: [`frontend`] (shared state), [`session`] (one client), [`prepared`] (binding),
+//! [`run`] (execution), `write` (DML), `ddl` and `session_catalog`, [`transaction`], `control`
+//! (advisory locks, NOTIFY), [`variables`], [`outcome`] (results), `meta_client`, `registry` (open
+//! sessions), [`feeds`], [`budget`] (client memory), `audit`, and for authentication [`login`],
+//! [`scram`], `tokens`, `login_throttle` and [`tls`].
+//! This crate speaks no protocol: parameters come in as Arrow arrays of one row, results go out as
+//! Arrow batches. Layer 5, see docs/decisions/0004-session-crate.md.
 
 // The proof that a statement's future is `Send` goes through all of the syntax tree.
 #![recursion_limit = "256"]

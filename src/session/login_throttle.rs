@@ -1,4 +1,5 @@
-//! Throttles password guessing: after several failures, attempts from the same address are serialized.
+//! Throttles password guessing: after several failures, attempts from the same address are
+//! serialized.
 
 use eddyline_env::clock;
 use parking_lot::Mutex;

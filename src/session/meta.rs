@@ -116,7 +116,8 @@ impl MetaClient for RaftMetaClient {
 
     async fn wait_collected(&self, job: JobId, generation: u64, epoch: Epoch) -> Result<()> {
         if !self.meta.is_standalone() {
-            // Uncommitted epochs are not visible on this node, and only the leader knows whether they were rolled back.
+            // Uncommitted epochs are not visible on this node, and only the leader knows whether
+            // they were rolled back.
             return self.wait_committed(job, generation, epoch).await;
         }
         let mut frontiers = self.meta.watch_frontiers();

@@ -1,4 +1,5 @@
-//! The interface from sessions to meta. It is a trait so that sessions can be tested without a Raft group.
+//! The interface from sessions to meta. It is a trait so that sessions can be tested without a Raft
+//! group.
 
 use async_trait::async_trait;
 use eddyline_protocol::catalog::CatalogChange;
@@ -12,8 +13,10 @@ use std::sync::Arc;
 /// Meta, as sessions see it.
 ///
 /// # Contract
-/// `create` returns when the relation is visible to every reader of this node (a job has backfilled by then); `drop_relations` when it no longer is. After
-/// `wait_collected` and `wait_committed` return, `frontiers` shows at least that epoch. A wait for an epoch that was rolled back ends with an error.
+/// `create` returns when the relation is visible to every reader of this node (a job has backfilled
+/// by then); `drop_relations` when it no longer is. After `wait_collected` and `wait_committed`
+/// return, `frontiers` shows at least that epoch. A wait for an epoch that was rolled back ends
+/// with an error.
 #[async_trait]
 pub trait MetaClient: Send + Sync + 'static {
     /// The current catalog.
@@ -37,10 +40,12 @@ pub trait MetaClient: Send + Sync + 'static {
     /// `token` names it to [`MetaRequest::CancelCreate`].
     async fn create(&self, token: u64, new: NewRelation) -> Result<ObjectId>;
 
-    /// Drops relations, dependents first. `cascade` includes dependents that were created concurrently.
+    /// Drops relations, dependents first. `cascade` includes dependents that were created
+    /// concurrently.
     async fn drop_relations(&self, relations: Vec<ObjectId>, cascade: bool) -> Result<()>;
 
-    /// Applies a catalog change that involves no shards. Fails with 42710 for a duplicate object and 42704 for a missing one.
+    /// Applies a catalog change that involves no shards. Fails with 42710 for a duplicate object
+    /// and 42704 for a missing one.
     async fn change_catalog(&self, change: CatalogChange) -> Result<()>;
 
     /// The default number of shards per job.

@@ -133,7 +133,8 @@ impl StatementOutcome {
 pub enum CommandTag {
     /// The text is complete: `CREATE TABLE`, `SET`, `BEGIN`.
     Plain(String),
-    /// `SELECT n`, `FETCH n`, `SHOW`: n is the number of rows that were sent, known when the stream has ended.
+    /// `SELECT n`, `FETCH n`, `SHOW`: n is the number of rows that were sent, known when the stream
+    /// has ended.
     Rows(&'static str),
     /// `INSERT 0 n`, `UPDATE n`, `DELETE n`: n is known, whatever RETURNING sends.
     Affected(&'static str, u64),

@@ -18,8 +18,9 @@ const LONG_TEXT: usize = 250;
 const LARGE_TEXT: usize = 16 << 10;
 
 impl Session {
-    /// Splits a text into statements. A syntax error (42601, with the position in `sql`) refuses the whole text. Empty statements
-    /// between semicolons are left out; a text without any statement gives none. An error inside a transaction block fails the block.
+    /// Splits a text into statements. A syntax error (42601, with the position in `sql`) refuses
+    /// the whole text. Empty statements between semicolons are left out; a text without any
+    /// statement gives none. An error inside a transaction block fails the block.
     pub fn parse(&self, sql: &str) -> Result<Vec<SessionStatement>> {
         self.parse_quietly(sql).inspect_err(|error| {
             self.failed(error);
@@ -69,7 +70,8 @@ impl Session {
         if is_long { spawn::heavy(statement.text().len() > LARGE_TEXT, bind) } else { bind() }
     }
 
-    /// Binds a statement: types of its parameters and of its result. `hints`: types that the client declared for `$1`, `$2`, ... (`None`: not told).
+    /// Binds a statement: types of its parameters and of its result. `hints`: types that the client
+    /// declared for `$1`, `$2`, ... (`None`: not told).
     /// An error inside a transaction block fails the block.
     pub async fn prepare(
         &mut self,
@@ -114,7 +116,8 @@ impl Session {
         }
         if !prepared.as_ref().is_ok_and(PreparedStatement::ends_failure) {
             self.transaction.check_alive()?;
-            // Execution has its own token and timeout. A plan that is ready is kept, even if sampling has outlasted the timeout.
+            // Execution has its own token and timeout. A plan that is ready is kept, even if
+            // sampling has outlasted the timeout.
             if cancel.reason() == Some(CancelReason::User) {
                 prepared = Err(CancelReason::User.error());
             }

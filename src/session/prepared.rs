@@ -24,7 +24,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// A bound statement. It may be executed any number of times; when the catalog has changed since, `execute` binds it again.
+/// A bound statement. It may be executed any number of times; when the catalog has changed since,
+/// `execute` binds it again.
 #[derive(Debug)]
 pub struct PreparedStatement {
     /// Types of `$1`, `$2`, ...
@@ -86,7 +87,8 @@ impl PreparedStatement {
         self.held.as_ref().map_or(0, MemoryCharge::bytes)
     }
 
-    /// How it reads without the query engine: the lines of its direct plan, or none for a point lookup.
+    /// How it reads without the query engine: the lines of its direct plan, or none for a point
+    /// lookup.
     pub(crate) fn access_paths(&self) -> Option<&[String]> {
         let (is_lookup, direct) = match &*self.plan {
             BoundStatement::Query(query) if query.embeddings.is_empty() => {
@@ -142,7 +144,8 @@ impl PreparedStatement {
         matches!(&*self.plan, BoundStatement::Transaction(statement) if crate::run::control::ends_failure(statement))
     }
 
-    /// A new plan for a running statement. Its result may have other columns: a protocol that has described them checks that.
+    /// A new plan for a running statement. Its result may have other columns: a protocol that has
+    /// described them checks that.
     pub(crate) fn rebound(&self, session: &Session) -> Result<Arc<BoundStatement>> {
         let again = BindEnvironment::of(session).prepare(&self.statement, &self.hints)?;
         if again.parameters == self.parameters { Ok(again.plan) } else { Err(changed_type()) }

@@ -35,7 +35,8 @@ struct SessionRegistryState {
 }
 
 impl SessionRegistryState {
-    /// Starts at random, because another node may still hold the locks of a write from before this node's restart.
+    /// Starts at random, because another node may still hold the locks of a write from before this
+    /// node's restart.
     fn next_lock_owner(&mut self) -> i32 {
         let last = self.last_lock_owner.unwrap_or_else(|| (random::next_u64() >> 33) as i32);
         *self.last_lock_owner.insert(last.checked_add(1).unwrap_or(1))
@@ -137,7 +138,8 @@ struct SessionActivity {
 }
 
 impl SessionActivity {
-    /// A shutdown outlives the statement; a cancel request that came too late does not hit the next one.
+    /// A shutdown outlives the statement; a cancel request that came too late does not hit the next
+    /// one.
     fn replace_cancel(&mut self, next: CancelToken) -> CancelToken {
         if self.cancel.reason() == Some(CancelReason::Shutdown) {
             next.cancel(CancelReason::Shutdown);
@@ -363,7 +365,8 @@ impl SessionEntry {
         self.activity.lock().running
     }
 
-    /// Keeps the session active, and the statement's timeout running, until the guard is dropped or the statement is suspended.
+    /// Keeps the session active, and the statement's timeout running, until the guard is dropped or
+    /// the statement is suspended.
     pub(crate) fn start_streaming(
         self: &Arc<Self>,
         deadline: StatementDeadline,

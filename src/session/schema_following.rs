@@ -22,7 +22,8 @@ fn concurrent() -> Error {
 }
 
 impl Frontend {
-    /// Alters a relation in a task of its own, because the change may restart the job that asks for it. One runs per relation.
+    /// Alters a relation in a task of its own, because the change may restart the job that asks for
+    /// it. One runs per relation.
     async fn alter_detached<F>(&self, id: ObjectId, alter: impl FnOnce(Session) -> F) -> Result<()>
     where
         F: Future<Output = Result<()>> + Send + 'static,
@@ -81,7 +82,8 @@ impl Frontend {
     }
 }
 
-/// Converts the rows of the copy if all values convert and no key changes. Otherwise a rewritten table gets its rows from the source.
+/// Converts the rows of the copy if all values convert and no key changes. Otherwise a rewritten
+/// table gets its rows from the source.
 pub(crate) async fn migrate(
     session: &mut Session,
     table: &Relation,

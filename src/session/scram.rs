@@ -1,5 +1,6 @@
-//! The server side of SCRAM-SHA-256 (RFC 5802 and 7677). The client proves that it knows the password, and the server that it knows
-//! the verifier; neither is sent. A verifier alone is not enough to log in.
+//! The server side of SCRAM-SHA-256 (RFC 5802 and 7677). The client proves that it knows the
+//! password, and the server that it knows the verifier; neither is sent. A verifier alone is not
+//! enough to log in.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;

@@ -61,7 +61,8 @@ impl SequenceCache {
         self.open.lock().remove(&sequence);
     }
 
-    /// The last value, and whether it was given out. What other frontends have reserved counts as given.
+    /// The last value, and whether it was given out. What other frontends have reserved counts as
+    /// given.
     pub fn position(&self, catalog: &Catalog, id: ObjectId) -> Result<(i64, bool)> {
         let (_, sequence) = find(catalog, id)?;
         let Some(reserved) = sequence.next else {
@@ -164,7 +165,8 @@ fn set(relation: &Relation, sequence: &mut Sequence, value: i64, is_called: bool
     Ok(())
 }
 
-/// Allocates from the shared cache, or from the session's catalog if its transaction has altered the sequence.
+/// Allocates from the shared cache, or from the session's catalog if its transaction has altered
+/// the sequence.
 pub(crate) struct SessionSequenceAllocator {
     pub catalog: Arc<SessionCatalog>,
     pub sequence_cache: Arc<SequenceCache>,

@@ -1,8 +1,9 @@
 //! One client: its variables, its transaction, and the statements that it runs.
 //!
-//! A protocol calls [`Session::parse`], then for each statement [`Session::prepare`] and [`Session::execute`], or [`Session::run`] for text without parameters.
-//! Calls take `&mut self`: a session runs one statement at a time. The rows of an [`StatementOutcome`] do not borrow the session, so a portal may
-//! keep them while others run; dropping them ends the query.
+//! A protocol calls [`Session::parse`], then for each statement [`Session::prepare`] and
+//! [`Session::execute`], or [`Session::run`] for text without parameters. Calls take `&mut self`: a
+//! session runs one statement at a time. The rows of an [`StatementOutcome`] do not borrow the
+//! session, so a portal may keep them while others run; dropping them ends the query.
 
 use crate::budget::{ClientMemoryAccount, MemoryCharge};
 use crate::control::SessionControl;
@@ -41,7 +42,8 @@ use std::time::Duration;
 
 pub use crate::prepared::PreparedStatement;
 
-/// Tools connect to it to create other databases. Unless it was created, it is another name for the default one.
+/// Tools connect to it to create other databases. Unless it was created, it is another name for the
+/// default one.
 const MAINTENANCE_DATABASE: &str = "postgres";
 
 /// Identifies a session in a cancel request.
@@ -143,7 +145,8 @@ pub struct Session {
     pub(crate) pending_copy: Option<(SessionStatement, Arc<Catalog>)>,
     /// The frontiers already read, to detect a rollback past them.
     pub(crate) seen: BTreeMap<JobId, Frontier>,
-    /// Latency histograms by statement kind, cached because a lookup by labels costs as much as a point read.
+    /// Latency histograms by statement kind, cached because a lookup by labels costs as much as a
+    /// point read.
     times: Vec<(&'static str, metrics::Histogram)>,
 }
 
@@ -273,7 +276,8 @@ impl Session {
         self.entry.set_status(self.transaction.status());
     }
 
-    /// The idle timeout that applies now, if any. An idle client can hold locks and pin old row versions.
+    /// The idle timeout that applies now, if any. An idle client can hold locks and pin old row
+    /// versions.
     pub fn idle_timeout(&self) -> Option<TimeLimit> {
         let (variable, sqlstate, what) = match self.transaction_status() {
             TransactionStatus::Idle => ("idle_session_timeout", "57P05", "idle-session"),
@@ -320,7 +324,8 @@ impl Session {
         StatementTimer { start: clock::now(), histogram: self.times[at].1.clone() }
     }
 
-    /// Records a failure by SQLSTATE class, which has low cardinality and separates user errors from server errors.
+    /// Records a failure by SQLSTATE class, which has low cardinality and separates user errors
+    /// from server errors.
     pub(crate) fn failed(&self, error: &Error) {
         self.transaction.fail();
         let class = error.sqlstate().0.get(..2).unwrap_or_default();
@@ -332,7 +337,8 @@ impl Session {
         &self.frontend
     }
 
-    /// A variable's value as SHOW gives it; `None`: there is no such variable. Names are not case-sensitive.
+    /// A variable's value as SHOW gives it; `None`: there is no such variable. Names are not
+    /// case-sensitive.
     pub fn variable(&self, name: &str) -> Option<String> {
         self.variables.get(name).map(str::to_owned)
     }
@@ -346,8 +352,9 @@ impl Session {
         )
     }
 
-    /// Name and value of the variables that Postgres reports with ParameterStatus (`server_version`, `client_encoding`, `TimeZone`, ...)
-    /// and that have changed since the last call; the first call gives all of them.
+    /// Name and value of the variables that Postgres reports with ParameterStatus
+    /// (`server_version`, `client_encoding`, `TimeZone`, ...) and that have changed since the last
+    /// call; the first call gives all of them.
     pub fn reported_variables(&mut self) -> Vec<(&'static str, String)> {
         self.variables.take_reported()
     }
@@ -371,7 +378,8 @@ impl Session {
         self.wire_statements.take_dropped()
     }
 
-    /// Runs a prepared statement. `parameters`: one array of one row for each of `prepared.parameters`, of that type (a NULL array for NULL).
+    /// Runs a prepared statement. `parameters`: one array of one row for each of
+    /// `prepared.parameters`, of that type (a NULL array for NULL).
     /// An error inside a transaction block puts it into the failed state.
     pub fn execute<'a>(
         &'a mut self,
@@ -442,7 +450,8 @@ impl Session {
         })
     }
 
-    /// Suspends the statement whose rows were being read. The session is idle, and neither a cancel request nor the timeout affects it.
+    /// Suspends the statement whose rows were being read. The session is idle, and neither a cancel
+    /// request nor the timeout affects it.
     pub fn suspend(&self) -> SuspendedStatement {
         self.entry.suspend()
     }
@@ -485,7 +494,8 @@ impl Session {
         })
     }
 
-    /// Prepares and runs a statement without parameters: the simple query protocol, statement by statement.
+    /// Prepares and runs a statement without parameters: the simple query protocol, statement by
+    /// statement.
     pub async fn run(&mut self, statement: &SessionStatement) -> Result<StatementOutcome> {
         let prepared = self.prepare(statement, &[]).await?;
         self.execute(&prepared, &[]).await
@@ -514,8 +524,9 @@ impl Session {
         })
     }
 
-    /// Inserts rows into a table as INSERT would (defaults, coercion, constraints, commit): for REST ingestion. `columns` names the target column of each
-    /// of the batch's columns. Returns the number of rows and their epoch.
+    /// Inserts rows into a table as INSERT would (defaults, coercion, constraints, commit): for
+    /// REST ingestion. `columns` names the target column of each of the batch's columns. Returns
+    /// the number of rows and their epoch.
     pub fn insert<'a>(
         &'a mut self,
         table: &'a str,
@@ -561,7 +572,8 @@ impl Session {
         })
     }
 
-    /// The epoch at which a relation would be read; equal epochs imply equal rows. `None` if it is not stored.
+    /// The epoch at which a relation would be read; equal epochs imply equal rows. `None` if it is
+    /// not stored.
     pub async fn epoch_of(&mut self, relation: &Relation) -> Result<Option<Epoch>> {
         let cancel = self.entry.start(&format!("epoch of {}", relation.name), &self.transaction);
         let epoch = contained_future(

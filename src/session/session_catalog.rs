@@ -1,6 +1,8 @@
-//! The catalog as one session sees it: its own database, after the uncommitted changes of its transaction.
+//! The catalog as one session sees it: its own database, after the uncommitted changes of its
+//! transaction.
 //!
-//! The changes are reapplied whenever the committed catalog changes. If that fails, so does the transaction.
+//! The changes are reapplied whenever the committed catalog changes. If that fails, so does the
+//! transaction.
 
 use crate::meta_client::MetaClient;
 use eddyline_protocol::catalog::CatalogChange;
@@ -57,7 +59,8 @@ struct UncommittedDdl {
     /// `None`: there are no changes.
     applied: Option<AppliedDdl>,
     conflict: Option<Error>,
-    /// During a dry run, this stands for the committed catalog. It has the relations that would have been built.
+    /// During a dry run, this stands for the committed catalog. It has the relations that would
+    /// have been built.
     simulated: Option<Arc<Catalog>>,
 }
 
@@ -222,7 +225,8 @@ impl SessionCatalog {
         draft.changes.split_off(kept)
     }
 
-    /// Advances a sequence that has uncommitted changes in this transaction; `None` for any other sequence.
+    /// Advances a sequence that has uncommitted changes in this transaction; `None` for any other
+    /// sequence.
     pub fn advance<T>(
         &self,
         id: ObjectId,

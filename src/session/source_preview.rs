@@ -1,4 +1,5 @@
-//! `SELECT .. FROM source LIMIT n`: a reader of its own, from the source's start position to its current end.
+//! `SELECT .. FROM source LIMIT n`: a reader of its own, from the source's start position to its
+//! current end.
 
 use crate::connectors::AuthorizedConnector;
 use crate::defaults::column_defaults;

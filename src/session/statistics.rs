@@ -1,4 +1,5 @@
-//! Statistics for the binder, which cannot wait for I/O: it notes what it missed, and the statement is bound again once that is sampled.
+//! Statistics for the binder, which cannot wait for I/O: it notes what it missed, and the statement
+//! is bound again once that is sampled.
 
 use crate::session::Session;
 use eddyline_env::clock;

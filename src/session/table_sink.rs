@@ -1,10 +1,11 @@
 //! The writer of `CREATE SINK .. INTO table`.
 //!
-//! A batch is one transaction. It also writes the sink's position, as a row among the table's idempotency keys, so
-//! each change is applied exactly once.
+//! A batch is one transaction. It also writes the sink's position, as a row among the table's
+//! idempotency keys, so each change is applied exactly once.
 //!
-//! The rows of an epoch have no order, and neither have those of a backfill. In a table with a watermark, the batches of such a group
-//! therefore advance the watermark only with the last one, and no further than event time has come in the sink's query.
+//! The rows of an epoch have no order, and neither have those of a backfill. In a table with a
+//! watermark, the batches of such a group therefore advance the watermark only with the last one,
+//! and no further than event time has come in the sink's query.
 
 use crate::frontend::Frontend;
 use crate::run::{copy, idempotency};
@@ -238,7 +239,8 @@ impl TableSinkWriter {
         Ok(rejected)
     }
 
-    /// Locks a row among the table's request keys and adds its new value to the transaction. Returns the value that it had.
+    /// Locks a row among the table's request keys and adds its new value to the transaction.
+    /// Returns the value that it had.
     async fn exchange(
         &self,
         target: &mut TargetTable,
@@ -326,7 +328,8 @@ impl TableSinkWriter {
                 clock::sleep(BACKFILL_POLL).await;
             }
             let mut target = self.target()?;
-            // An earlier writer's transaction may be in flight. It is in the same queue, so it is decided when this one commits.
+            // An earlier writer's transaction may be in flight. It is in the same queue, so it is
+            // decided when this one commits.
             target.session.begin_text();
             self.exchange(&mut target, &format!("{} opened", self.opening.name), |times| {
                 Some(times.unwrap_or(0) + 1)
@@ -405,7 +408,8 @@ fn is_row_error(error: &Error) -> bool {
     ["22", "23"].iter().any(|class| error.sqlstate().0.starts_with(class))
 }
 
-// Inside the lifetime bounds of `#[async_trait]`, rustc would prove `Send` for the whole commit path again, which takes 20 seconds.
+// Inside the lifetime bounds of `#[async_trait]`, rustc would prove `Send` for the whole commit
+// path again, which takes 20 seconds.
 impl SinkWriter for TableSinkWriter {
     fn position<'a: 'f, 'f>(&'a mut self, first: i64) -> BoxFuture<'f, Result<Option<i64>>> {
         self.read_position(first)

@@ -1,4 +1,5 @@
-//! Session tests over an in-memory store. A fake replaces meta and the actors, and applies DML immediately.
+//! Session tests over an in-memory store. A fake replaces meta and the actors, and applies DML
+//! immediately.
 
 use crate::frontend::{ClientProtocol, Frontend, FrontendLimits, FrontendParts, SessionOptions};
 use crate::meta_client::MetaClient;
@@ -360,7 +361,12 @@ async fn a_table_without_a_key_keeps_equal_rows_apart() {
 #[tokio::test]
 async fn prepared_statements_follow_the_catalog() {
     let (mut s, _) = session().await;
-    ok(&mut s, "CREATE TABLE t (id BIGINT PRIMARY KEY, v VARCHAR); INSERT INTO t VALUES (42, 'x'), (43, 'y')").await;
+    ok(
+        &mut s,
+        "CREATE TABLE t (id BIGINT PRIMARY KEY, v VARCHAR); INSERT INTO t VALUES (42, 'x'), (43, \
+         'y')",
+    )
+    .await;
     let statement = s.parse("SELECT v FROM t WHERE id = $1").expect("a statement").remove(0);
     let prepared = s.prepare(&statement, &[]).await.expect("bound");
     assert_eq!(
@@ -391,7 +397,12 @@ async fn prepared_statements_follow_the_catalog() {
 #[tokio::test]
 async fn sql_level_statements_and_cursors() {
     let (mut s, _) = session().await;
-    ok(&mut s, "CREATE TABLE t (id BIGINT PRIMARY KEY); INSERT INTO t SELECT * FROM generate_series(1, 10)").await;
+    ok(
+        &mut s,
+        "CREATE TABLE t (id BIGINT PRIMARY KEY); INSERT INTO t SELECT * FROM generate_series(1, \
+         10)",
+    )
+    .await;
     ok(&mut s, "PREPARE more AS SELECT id FROM t WHERE id > $1 ORDER BY id").await;
     assert_eq!(rows(&mut s, "EXECUTE more (8)").await, "9\n10");
     assert_eq!(
@@ -417,7 +428,12 @@ async fn sql_level_statements_and_cursors() {
 #[tokio::test]
 async fn a_block_is_written_at_commit_or_not_at_all() {
     let (mut s, cluster) = session().await;
-    ok(&mut s, "CREATE TABLE t (id BIGINT PRIMARY KEY, v INT); CREATE TABLE u (id BIGINT PRIMARY KEY); INSERT INTO t VALUES (1, 1)").await;
+    ok(
+        &mut s,
+        "CREATE TABLE t (id BIGINT PRIMARY KEY, v INT); CREATE TABLE u (id BIGINT PRIMARY KEY); \
+         INSERT INTO t VALUES (1, 1)",
+    )
+    .await;
     let epoch = cluster.state.lock().epoch;
     ok(&mut s, "BEGIN; INSERT INTO t VALUES (2, 2); INSERT INTO t VALUES (2, 3), (3, 3)").await;
     assert_eq!(s.transaction_status(), TransactionStatus::Open);
@@ -433,7 +449,12 @@ async fn a_block_is_written_at_commit_or_not_at_all() {
     assert_eq!(ok(&mut s, "COMMIT").await.0, "ROLLBACK");
     assert_eq!(rows(&mut s, "SELECT * FROM t").await, "1|1");
 
-    ok(&mut s, "BEGIN; DELETE FROM t WHERE id = 1; INSERT INTO t VALUES (1, 9), (2, 2); INSERT INTO u VALUES (1)").await;
+    ok(
+        &mut s,
+        "BEGIN; DELETE FROM t WHERE id = 1; INSERT INTO t VALUES (1, 9), (2, 2); INSERT INTO u \
+         VALUES (1)",
+    )
+    .await;
     assert_eq!(ok(&mut s, "COMMIT").await.0, "COMMIT");
     assert_eq!(rows(&mut s, "SELECT * FROM t ORDER BY id").await, "1|9\n2|2");
     assert_eq!(rows(&mut s, "SELECT * FROM u").await, "1");
@@ -514,7 +535,8 @@ async fn sessions_are_counted_listed_and_cancelled() {
 async fn a_statement_ends_at_its_deadline() {
     let (mut s, _) = session().await;
     ok(&mut s, "SET statement_timeout = 50").await;
-    let slow = "SELECT count(*) FROM generate_series(1, 100000000) a(x), generate_series(1, 1000) b(y) WHERE x + y < 0";
+    let slow = "SELECT count(*) FROM generate_series(1, 100000000) a(x), generate_series(1, 1000) \
+                b(y) WHERE x + y < 0";
     let error = tokio::time::timeout(std::time::Duration::from_secs(20), run(&mut s, slow))
         .await
         .expect("it ends")
@@ -548,7 +570,8 @@ async fn a_reader_is_told_once_when_what_it_saw_was_rolled_back() {
     set(1, 1);
     assert_eq!(fails(&mut s, "SELECT * FROM t").await.sqlstate(), SqlState::SERIALIZATION_FAILURE);
     assert_eq!(rows(&mut s, "SELECT * FROM t").await, "1");
-    // A commit may be read before the frontier reports it. A restart of the job does not roll it back.
+    // A commit may be read before the frontier reports it. A restart of the job does not roll it
+    // back.
     let delta = {
         let state = cluster.state.lock();
         let tables = state.catalog.jobs.values().flat_map(|job| &job.graph.tables);
@@ -608,7 +631,12 @@ async fn psql_and_drivers_are_answered() {
         "t|r"
     );
     assert_eq!(
-        rows(&mut s, "SELECT column_name FROM information_schema.columns WHERE table_name = 't' ORDER BY ordinal_position").await,
+        rows(
+            &mut s,
+            "SELECT column_name FROM information_schema.columns WHERE table_name = 't' ORDER BY \
+             ordinal_position"
+        )
+        .await,
         "id\nv"
     );
     assert_eq!(rows(&mut s, "SELECT name, kind FROM eddy_catalog.jobs").await, "t|table");
@@ -630,7 +658,8 @@ async fn psql_finds_relations_columns_and_indexes() {
     let (mut s, _) = session().await;
     ok(
         &mut s,
-        "CREATE TABLE t (k BIGINT, s VARCHAR DEFAULT 'x', v INT, PRIMARY KEY (k, s)); CREATE MATERIALIZED VIEW m AS SELECT k FROM t",
+        "CREATE TABLE t (k BIGINT, s VARCHAR DEFAULT 'x', v INT, PRIMARY KEY (k, s)); CREATE \
+         MATERIALIZED VIEW m AS SELECT k FROM t",
     )
     .await;
     let list = "SELECT n.nspname as \"Schema\", c.relname as \"Name\",
@@ -669,10 +698,14 @@ async fn clients_learn_about_server_and_session() {
     let (mut s, _) = session().await;
     ok(&mut s, "CREATE TABLE t (k BIGINT PRIMARY KEY, s VARCHAR)").await;
     assert_eq!(
-        rows(&mut s, "SELECT current_database(), current_schema(), current_user, current_setting('search_path')")
-            .await
-            .matches('|')
-            .count(),
+        rows(
+            &mut s,
+            "SELECT current_database(), current_schema(), current_user, \
+             current_setting('search_path')"
+        )
+        .await
+        .matches('|')
+        .count(),
         3
     );
     assert_eq!(rows(&mut s, "SELECT datname FROM pg_catalog.pg_database").await, "dev");
@@ -684,7 +717,8 @@ async fn clients_learn_about_server_and_session() {
         .await
         .starts_with("16385|")
     );
-    let columns = "SELECT table_name, column_name, data_type FROM information_schema.columns WHERE table_name = 't' AND column_name = 's'";
+    let columns = "SELECT table_name, column_name, data_type FROM information_schema.columns \
+                   WHERE table_name = 't' AND column_name = 's'";
     assert_eq!(rows(&mut s, columns).await, "t|s|text");
     let statement = s
         .parse("SELECT oid, oid, relname AS \"Name\" FROM pg_class")
@@ -716,7 +750,12 @@ async fn every_system_table_can_be_read() {
 #[tokio::test]
 async fn cursors_stop_at_their_ends_and_scroll_when_told() {
     let (mut s, _) = session().await;
-    ok(&mut s, "BEGIN; DECLARE c CURSOR FOR SELECT * FROM generate_series(1, 3) g; DECLARE d SCROLL CURSOR FOR SELECT * FROM generate_series(1, 5) g").await;
+    ok(
+        &mut s,
+        "BEGIN; DECLARE c CURSOR FOR SELECT * FROM generate_series(1, 3) g; DECLARE d SCROLL \
+         CURSOR FOR SELECT * FROM generate_series(1, 5) g",
+    )
+    .await;
     for (statement, expected) in [
         ("FETCH 2 FROM c", "1\n2"),
         ("FETCH 0 FROM c", "2"),
@@ -749,7 +788,12 @@ async fn arguments_of_execute_are_assigned_and_never_become_null() {
     let (mut s, _) = session().await;
     ok(&mut s, "CREATE TABLE a (id INT PRIMARY KEY, v INT); INSERT INTO a VALUES (1, 1), (2, 2)")
         .await;
-    ok(&mut s, "PREPARE del (int) AS DELETE FROM a WHERE id = $1 OR $1 IS NULL; PREPARE up (int) AS UPDATE a SET v = $1").await;
+    ok(
+        &mut s,
+        "PREPARE del (int) AS DELETE FROM a WHERE id = $1 OR $1 IS NULL; PREPARE up (int) AS \
+         UPDATE a SET v = $1",
+    )
+    .await;
     assert_eq!(fails(&mut s, "EXECUTE del('zz')").await.sqlstate(), SqlState::INVALID_TEXT);
     assert_eq!(
         fails(&mut s, "EXECUTE up(3000000000)").await.sqlstate(),

@@ -1,6 +1,8 @@
-//! Feed tickets: short-lived credentials for a URL, since `EventSource` and `WebSocket` cannot send a header.
+//! Feed tickets: short-lived credentials for a URL, since `EventSource` and `WebSocket` cannot send
+//! a header.
 //!
-//! A ticket is signed, not stored, so every frontend accepts it. It opens one relation's change feed and nothing else.
+//! A ticket is signed, not stored, so every frontend accepts it. It opens one relation's change
+//! feed and nothing else.
 
 use crate::frontend::Frontend;
 use base64::Engine;
@@ -10,7 +12,8 @@ use eddyline_types::ObjectId;
 use subtle::ConstantTimeEq;
 
 impl Frontend {
-    /// A ticket that is valid until a time in Unix milliseconds, or until the user's password changes or expires.
+    /// A ticket that is valid until a time in Unix milliseconds, or until the user's password
+    /// changes or expires.
     pub fn feed_ticket(&self, user: &str, relation: ObjectId, expires_ms: u64) -> String {
         let catalog = self.catalog();
         let claims = format!("{}.{expires_ms}", BASE64.encode(user));

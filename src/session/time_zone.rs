@@ -1,4 +1,5 @@
-//! Applies the session time zone to parameters and results. Internally every `timestamptz` is labelled UTC.
+//! Applies the session time zone to parameters and results. Internally every `timestamptz` is
+//! labelled UTC.
 
 use crate::outcome::StatementOutcome;
 use crate::session::Session;

@@ -1,4 +1,5 @@
-//! TLS for client connections. The certificate is reloaded when its files change; open connections are unaffected.
+//! TLS for client connections. The certificate is reloaded when its files change; open connections
+//! are unaffected.
 
 use eddyline_env::clock;
 use eddyline_rpc::pem;
@@ -47,7 +48,8 @@ type ModificationTimes = [Option<SystemTime>; 2];
 pub struct TlsIdentity {
     /// For the Postgres wire.
     pub config: Arc<ServerConfig>,
-    /// The certificate hash for channel binding (`tls-server-end-point`); `None` for an unsupported signature algorithm.
+    /// The certificate hash for channel binding (`tls-server-end-point`); `None` for an unsupported
+    /// signature algorithm.
     pub end_point: Option<Vec<u8>>,
     certified: Arc<CertifiedKey>,
 }
@@ -151,7 +153,8 @@ fn parts(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     rest.split_at_checked(length)
 }
 
-/// The object identifier of how a certificate is signed: `SEQUENCE { certificate, SEQUENCE { algorithm, ... }, signature }`.
+/// The object identifier of how a certificate is signed: `SEQUENCE { certificate, SEQUENCE {
+/// algorithm, ... }, signature }`.
 fn signed_with(certificate: &[u8]) -> Option<&[u8]> {
     let (fields, _) = parts(certificate)?;
     let (_, behind) = parts(fields)?;
@@ -159,11 +162,13 @@ fn signed_with(certificate: &[u8]) -> Option<&[u8]> {
     Some(parts(algorithm)?.0)
 }
 
-/// Object identifiers of ECDSA (1.2.840.10045.4) and RSA (1.2.840.113549.1.1), up to the number of the hash.
+/// Object identifiers of ECDSA (1.2.840.10045.4) and RSA (1.2.840.113549.1.1), up to the number of
+/// the hash.
 const ECDSA: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04];
 const RSA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01];
 
-/// `tls-server-end-point` (RFC 5929) of a certificate (DER): hashed as it was for its signature, but with SHA-256 at least.
+/// `tls-server-end-point` (RFC 5929) of a certificate (DER): hashed as it was for its signature,
+/// but with SHA-256 at least.
 pub fn end_point(certificate: &[u8]) -> Option<Vec<u8>> {
     let algorithm = signed_with(certificate)?;
     let hash = match (algorithm.strip_prefix(ECDSA), algorithm.strip_prefix(RSA)) {

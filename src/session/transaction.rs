@@ -1,7 +1,8 @@
 //! The state of a transaction block.
 //!
-//! Row changes are buffered and overlay its own reads; catalog changes are in `session_catalog`. COMMIT applies both atomically for every
-//! reader and view, and locks are held until then. Materialized views show its rows only after COMMIT.
+//! Row changes are buffered and overlay its own reads; catalog changes are in `session_catalog`.
+//! COMMIT applies both atomically for every reader and view, and locks are held until then.
+//! Materialized views show its rows only after COMMIT.
 
 use crate::budget::MemoryCharge;
 use crate::session::TransactionStatus;
@@ -130,7 +131,8 @@ impl SessionTransaction {
         self.implicit
     }
 
-    /// Marks the transaction as failed. Locks since the last savepoint are released without waiting for ROLLBACK.
+    /// Marks the transaction as failed. Locks since the last savepoint are released without waiting
+    /// for ROLLBACK.
     pub fn fail(&self) {
         if !self.failed.fetch_or(self.open, Ordering::AcqRel) {
             let lost = self.savepoints.len();
@@ -266,7 +268,8 @@ impl SessionTransaction {
         })
     }
 
-    /// ROLLBACK TO SAVEPOINT: keeps the savepoint, clears the failed state and releases later locks.
+    /// ROLLBACK TO SAVEPOINT: keeps the savepoint, clears the failed state and releases later
+    /// locks.
     pub(crate) fn rollback_to(&mut self, name: &str) -> Result<SessionSavepoint> {
         let at = self.find(name)?;
         self.savepoints.truncate(at + 1);

@@ -1,4 +1,5 @@
-//! Access mode and isolation level. A transaction block keeps its own; outside one, the `default_transaction_*` settings decide.
+//! Access mode and isolation level. A transaction block keeps its own; outside one, the
+//! `default_transaction_*` settings decide.
 
 use crate::session::Session;
 use eddyline_sql::statement::{IsolationLevel, TransactionModes};

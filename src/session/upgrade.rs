@@ -1,4 +1,5 @@
-//! The steps of an upgrade that need a running database. A frontend runs them at every start, before it accepts clients.
+//! The steps of an upgrade that need a running database. A frontend runs them at every start,
+//! before it accepts clients.
 
 use crate::ddl::replace;
 use crate::frontend::{ClientProtocol, DATABASE, Frontend, SessionOptions};
@@ -11,7 +12,8 @@ use eddyline_sql::upgrade::{AWAITS_REBUILD, mark_processing_time, repaired_defau
 use eddyline_types::{ErrorKind, ObjectId, Result};
 
 impl Frontend {
-    /// Repairs misread defaults and rebuilds migrated views. A view that cannot be rebuilt stays quarantined and readable.
+    /// Repairs misread defaults and rebuilds migrated views. A view that cannot be rebuilt stays
+    /// quarantined and readable.
     pub async fn finish_upgrade(&self) -> Result<()> {
         self.repair_defaults().await?;
         self.mark_processing_times().await;
@@ -74,7 +76,8 @@ impl Frontend {
                 changed => changed?,
             }
             tracing::warn!(
-                "table {}.{}: restored the declared DEFAULT and NOT NULL of {}; existing rows may hold true or NULL there and are unchanged",
+                "table {}.{}: restored the declared DEFAULT and NOT NULL of {}; existing rows may \
+                 hold true or NULL there and are unchanged",
                 table.schema_name,
                 table.name,
                 columns.join(", ")

@@ -1,6 +1,8 @@
-//! The variables that PostgreSQL and RisingWave clients set, with their defaults and the values that they take.
+//! The variables that PostgreSQL and RisingWave clients set, with their defaults and the values
+//! that they take.
 //!
-//! A variable that is listed here without being read anywhere is accepted so that drivers and scripts work: see docs/sessions.md.
+//! A variable that is listed here without being read anywhere is accepted so that drivers and
+//! scripts work: see docs/sessions.md.
 
 use crate::variables::NO_ROLE;
 
@@ -132,7 +134,8 @@ pub(crate) const SPECS: &[VariableSpec] = &[
         "implicit_flush",
         "off",
         VariableKind::Bool,
-        "INSERT, UPDATE and DELETE return after their change is visible even if synchronous_commit is off.",
+        "INSERT, UPDATE and DELETE return after their change is visible even if \
+         synchronous_commit is off.",
     ),
     reported("in_hot_standby", "off", VariableKind::ReadOnly, "Whether the server only reads."),
     reported(
@@ -165,7 +168,8 @@ pub(crate) const SPECS: &[VariableSpec] = &[
         "standard_catalog",
         "off",
         VariableKind::Bool,
-        "Leaves materialized views out of information_schema, and eddy_catalog out of the lists of tables.",
+        "Leaves materialized views out of information_schema, and eddy_catalog out of the lists \
+         of tables.",
     ),
     spec("lock_timeout", "0", VariableKind::Millis, "Maximum wait for a lock; 0 disables."),
     spec(
@@ -185,7 +189,8 @@ pub(crate) const SPECS: &[VariableSpec] = &[
         "on_duplicate_key",
         "overwrite",
         VariableKind::Choice(&["overwrite", "error"]),
-        "What INSERT does with an existing primary key, unless the table has an ON CONFLICT policy.",
+        "What INSERT does with an existing primary key, unless the table has an ON CONFLICT \
+         policy.",
     ),
     spec("query_mode", "auto", VariableKind::Choice(&["auto", "local", "distributed"]), NO_EFFECT),
     spec(

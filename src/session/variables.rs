@@ -47,7 +47,8 @@ pub(crate) struct VariablesSavepoint {
 }
 
 impl SessionVariables {
-    /// Applies built-in defaults, server defaults, then startup parameters. Errors: 42704 for an unknown name, 22023 for a bad value.
+    /// Applies built-in defaults, server defaults, then startup parameters. Errors: 42704 for an
+    /// unknown name, 22023 for a bad value.
     pub fn new(
         user: &str,
         defaults: &[(String, String)],
@@ -114,7 +115,8 @@ impl SessionVariables {
                 _ => Err(Error::user(
                     SqlState::INVALID_PARAMETER_VALUE,
                     format!(
-                        "streaming_parallelism must be default or between 1 and {VNODE_COUNT}, not {text}"
+                        "streaming_parallelism must be default or between 1 and {VNODE_COUNT}, \
+                         not {text}"
                     ),
                 )),
             },
@@ -174,7 +176,8 @@ impl SessionVariables {
         &self.initial
     }
 
-    /// Sets a variable to what it was when the session started. `None` resets all but the role, as RESET ALL does.
+    /// Sets a variable to what it was when the session started. `None` resets all but the role, as
+    /// RESET ALL does.
     pub fn reset(&mut self, name: Option<&str>) -> Result<()> {
         let Some(name) = name else {
             let role = self
@@ -292,7 +295,8 @@ fn canonical(name: &str) -> String {
     }
 }
 
-/// The value that RESET gives a variable, out of `SessionVariables::initial`. A custom variable may have none.
+/// The value that RESET gives a variable, out of `SessionVariables::initial`. A custom variable may
+/// have none.
 pub(crate) fn reset_value<'a>(
     initial: &'a BTreeMap<String, String>,
     name: &str,
@@ -375,7 +379,8 @@ pub(crate) fn checked(name: &str, value: &str) -> Result<String> {
                 number if (least..=most).contains(&number) => Ok(number.to_string()),
                 number => {
                     let message = format!(
-                        "{number} is outside the valid range for parameter \"{name}\" ({least} .. {most})"
+                        "{number} is outside the valid range for parameter \"{name}\" ({least} .. \
+                         {most})"
                     );
                     Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message))
                 }

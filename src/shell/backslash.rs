@@ -106,11 +106,12 @@ impl ShellState {
             .map_or((line, ""), |(name, rest)| (name, rest.trim()));
         let relations = |kinds: &str| {
             format!(
-                "SELECT n.nspname AS schema, c.relname AS name, \
-                 CASE c.relkind WHEN 'r' THEN 'table' WHEN 'v' THEN 'view' WHEN 'm' THEN 'materialized view' WHEN 'f' THEN 'source' \
-                 WHEN 's' THEN 'sink' WHEN 'i' THEN 'index' ELSE 'sequence' END AS type, pg_get_userbyid(c.relowner) AS owner \
-                 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
-                 WHERE c.relkind IN ({kinds}) AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'eddy_catalog') ORDER BY 1, 2"
+                "SELECT n.nspname AS schema, c.relname AS name, CASE c.relkind WHEN 'r' THEN \
+                 'table' WHEN 'v' THEN 'view' WHEN 'm' THEN 'materialized view' WHEN 'f' THEN \
+                 'source' WHEN 's' THEN 'sink' WHEN 'i' THEN 'index' ELSE 'sequence' END AS type, \
+                 pg_get_userbyid(c.relowner) AS owner FROM pg_class c JOIN pg_namespace n ON \
+                 n.oid = c.relnamespace WHERE c.relkind IN ({kinds}) AND n.nspname NOT IN \
+                 ('pg_catalog', 'information_schema', 'eddy_catalog') ORDER BY 1, 2"
             )
         };
         let sql = match name.trim_end_matches('+') {
@@ -120,9 +121,19 @@ impl ShellState {
             }
             "\\h" | "\\help" => return reported(help::help(argument).map(|text| print!("{text}"))),
             "\\copy" | "\\COPY" => {
-                return reported(until_interrupted(client, input.is_terminal(), copy::command(client, argument, input)).await.0);
+                return reported(
+                    until_interrupted(
+                        client,
+                        input.is_terminal(),
+                        copy::command(client, argument, input),
+                    )
+                    .await
+                    .0,
+                );
             }
-            "\\x" if !["", "on", "off"].contains(&argument) => return reported(Err("\\x takes on or off".into())),
+            "\\x" if !["", "on", "off"].contains(&argument) => {
+                return reported(Err("\\x takes on or off".into()));
+            }
             "\\x" => {
                 self.is_expanded = argument == "on" || argument.is_empty() && !self.is_expanded;
                 println!("Expanded display is {}.", if self.is_expanded { "on" } else { "off" });
@@ -132,7 +143,9 @@ impl ShellState {
                 self.stops_on_error = match argument.strip_prefix("ON_ERROR_STOP").map(str::trim) {
                     Some("" | "on" | "1" | "true") => Some(true),
                     Some("off" | "0" | "false") => Some(false),
-                    _ => return reported(Err("\\set supports only ON_ERROR_STOP on or off".into())),
+                    _ => {
+                        return reported(Err("\\set supports only ON_ERROR_STOP on or off".into()));
+                    }
                 };
                 return true;
             }
@@ -161,7 +174,9 @@ impl ShellState {
             "\\ds" => relations("'f', 's'"),
             "\\di" => relations("'i'"),
             "\\dn" => "SELECT nspname AS name FROM pg_namespace ORDER BY 1".to_owned(),
-            "\\du" => "SELECT rolname AS name, rolsuper AS superuser, rolcanlogin AS login FROM pg_roles ORDER BY 1".to_owned(),
+            "\\du" => "SELECT rolname AS name, rolsuper AS superuser, rolcanlogin AS login FROM \
+                       pg_roles ORDER BY 1"
+                .to_owned(),
             "\\l" => "SHOW DATABASES".to_owned(),
             other => {
                 eprintln!("Invalid command {other}. Try \\? for help.");
@@ -179,7 +194,8 @@ impl ShellState {
         };
         let (Some(pause), false) = (pause, self.last.is_empty()) else {
             eprintln!(
-                "\\watch needs a previous statement and an interval of at least 0.1 seconds, e.g. \\watch 5"
+                "\\watch needs a previous statement and an interval of at least 0.1 seconds, e.g. \
+                 \\watch 5"
             );
             return false;
         };

@@ -91,7 +91,10 @@ pub(super) async fn command(
         .iter()
         .position(|word| ["from", "to"].contains(&word.to_lowercase().as_str()))
         .filter(|at| at + 1 < words.len());
-    let at = at.ok_or("Usage: \\copy table FROM 'file' CSV HEADER, or \\copy {table | (query)} TO 'file' CSV HEADER")?;
+    let at = at.ok_or(
+        "Usage: \\copy table FROM 'file' CSV HEADER, or \\copy {table | (query)} TO 'file' CSV \
+         HEADER",
+    )?;
     let (is_out, file) = (words[at].eq_ignore_ascii_case("to"), words[at + 1]);
     let sql = format!(
         "COPY {} {} {}",

@@ -32,7 +32,8 @@ pub struct ApplyArgs {
     /// Print what would be kept, rebuilt and lost, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Drop the relations, columns and constraints that the files lack, in the schemas that they use
+    /// Drop the relations, columns and constraints that the files lack, in the schemas that they
+    /// use
     #[arg(long)]
     prune: bool,
     /// Allow the loss of state that cannot be recomputed, and conversions that round values

@@ -11,7 +11,8 @@ use tokio::net::TcpStream;
 use tokio_postgres::Client;
 
 const METRICS_TIMEOUT: Duration = Duration::from_secs(10);
-/// Columns with user data, which are redacted entirely. In the `QUOTING` columns only quoted text is.
+/// Columns with user data, which are redacted entirely. In the `QUOTING` columns only quoted text
+/// is.
 const PRIVATE: [&str; 2] = ["payload", "row"];
 const QUOTING: [(&str, char); 4] =
     [("message", '"'), ("last_error", '"'), ("reason", '"'), ("statement", '\'')];
@@ -28,7 +29,8 @@ pub(super) async fn diagnose(
     file: Option<PathBuf>,
 ) -> Result<PathBuf, String> {
     let of = |error: tokio_postgres::Error| describe(&error);
-    let names = "SELECT table_name FROM information_schema.tables WHERE table_schema = 'eddy_catalog' ORDER BY 1";
+    let names = "SELECT table_name FROM information_schema.tables WHERE table_schema = \
+                 'eddy_catalog' ORDER BY 1";
     let mut tables = serde_json::Map::new();
     for name in objects(client, names)
         .await

@@ -76,7 +76,8 @@ impl ShellInput {
         Ok(line)
     }
 
-    /// The next command, or the next lines that end with a semicolon. A command leaves an unfinished statement in `pending`.
+    /// The next command, or the next lines that end with a semicolon. A command leaves an
+    /// unfinished statement in `pending`.
     fn next(&mut self, pending: &mut PendingStatement) -> io::Result<Option<String>> {
         loop {
             let line =
@@ -160,7 +161,8 @@ impl PendingStatement {
 
 /// Names for tab completion; empty if the query fails.
 async fn names(client: &Client) -> Vec<String> {
-    let sql = "SELECT relname FROM pg_class UNION SELECT attname FROM pg_attribute UNION SELECT nspname FROM pg_namespace ORDER BY 1";
+    let sql = "SELECT relname FROM pg_class UNION SELECT attname FROM pg_attribute UNION SELECT \
+               nspname FROM pg_namespace ORDER BY 1";
     let rows = client.simple_query(sql).await.unwrap_or_default();
     let name = |message: &SimpleQueryMessage| {
         if let SimpleQueryMessage::Row(row) = message {

@@ -203,7 +203,8 @@ mod tests {
             vec!["1".to_owned(), "SELECT 1\n  AS one".to_owned()],
             vec!["22".to_owned(), String::new()],
         ];
-        let wanted = " a  | definition\n----+-----------\n 1  | SELECT 1  +\n    |   AS one\n 22 |\n(2 rows)\n\n";
+        let wanted = " a  | definition\n----+-----------\n 1  | SELECT 1  +\n    |   AS one\n 22 \
+                      |\n(2 rows)\n\n";
         assert_eq!(table(&names, &rows), wanted);
     }
 }

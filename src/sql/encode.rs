@@ -49,7 +49,8 @@ pub(crate) fn with_sql_constants(plan: LogicalPlan) -> Option<LogicalPlan> {
         .map(|plan| plan.data)
 }
 
-/// `strength` is the precedence of the enclosing operator. Operators with a lower one get parentheses.
+/// `strength` is the precedence of the enclosing operator. Operators with a lower one get
+/// parentheses.
 fn write(expr: &Expr, strength: u8) -> String {
     match expr {
         Expr::Column(c) => crate::bind_output_name(&c.name).to_string(),

@@ -1,8 +1,9 @@
 //! Text in, statements out: the SQL front end and the planners. Pure: no I/O, no clock, no async.
 //!
-//! Reading order: [`statement`] (what comes out), [`mod@parse`] (text to trees), `bind` (trees to statements: names, types, batch
-//! plans), `unnest` (subqueries to joins), `stream` (queries to fragment graphs), `encode` (scalar expressions in plans), `ranks`,
-//! [`upgrade`] (catalogs of earlier releases).
+//! Reading order: [`statement`] (what comes out), [`mod@parse`] (text to trees), `bind` (trees to
+//! statements: names, types, batch plans), `unnest` (subqueries to joins), `stream` (queries to
+//! fragment graphs), `encode` (scalar expressions in plans), `ranks`, [`upgrade`] (catalogs of
+//! earlier releases).
 
 mod bind;
 mod encode;

@@ -1,4 +1,5 @@
-//! Calls of functions in other languages, as expressions. A statement evaluates them through its session. A view has operators for them.
+//! Calls of functions in other languages, as expressions. A statement evaluates them through its
+//! session. A view has operators for them.
 
 use crate::side_effects;
 use crate::statement::RoutineRunner;
@@ -91,7 +92,8 @@ impl ScalarUDFImpl for RoutineFunction {
     }
 }
 
-/// An aggregate whose state a view keeps. Its argument is a row of the function's arguments and a weight.
+/// An aggregate whose state a view keeps. Its argument is a row of the function's arguments and a
+/// weight.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct RoutineAggregate(RoutineFunction);
 
@@ -160,8 +162,8 @@ pub(crate) fn plan_calls(plan: &LogicalPlan, test: impl Fn(&Routine) -> bool) ->
     is_found
 }
 
-/// Moves the calls of a select list above its ORDER BY and LIMIT, unless the order reads them. Only the rows that pass then cost a call,
-/// or have a side effect.
+/// Moves the calls of a select list above its ORDER BY and LIMIT, unless the order reads them. Only
+/// the rows that pass then cost a call, or have a side effect.
 pub(crate) fn after_limits(plan: LogicalPlan) -> Result<LogicalPlan> {
     if !plan_calls(&plan, |_| true) && side_effects::count_calls(&plan)? == 0 {
         return Ok(plan);
@@ -218,8 +220,14 @@ fn after_limit(plan: &LogicalPlan) -> Result<Option<LogicalPlan>> {
 }
 
 fn misplaced(routine: &Routine) -> Error {
-    Error::unsupported(format!("function {} is not written in SQL, and cannot be called here", routine.function.name))
-        .with_hint("Call it in a query, or in a column of a subquery. Definitions of tables and indexes, and ON CONFLICT, cannot call it.")
+    Error::unsupported(format!(
+        "function {} is not written in SQL, and cannot be called here",
+        routine.function.name
+    ))
+    .with_hint(
+        "Call it in a query, or in a column of a subquery. Definitions of tables and indexes, and \
+         ON CONFLICT, cannot call it.",
+    )
 }
 
 /// Refuses calls in an expression that is serialized.

@@ -1,7 +1,8 @@
 //! Keeps calls with side effects, such as `pg_advisory_lock`, whose results a query does not use.
 //!
-//! The optimizer prunes unused columns. The binder therefore puts a fence on each FROM item with such a call: a filter that reads all
-//! columns and passes every row. Fences hinder other rewrites, so they stay only if pruning would lose a call.
+//! The optimizer prunes unused columns. The binder therefore puts a fence on each FROM item with
+//! such a call: a filter that reads all columns and passes every row. Fences hinder other rewrites,
+//! so they stay only if pruning would lose a call.
 
 use crate::bind::plans;
 use crate::unnest::unnest;

@@ -16,8 +16,9 @@ use std::sync::Arc;
 /// The reason for which a job is quarantined until it has been rebuilt from its SQL.
 pub const AWAITS_REBUILD: &str = "release 7d7718c planned it, and it must be rebuilt";
 
-/// Releases up to b363a0d stored `DEFAULT x NOT NULL` as the default `x IS NOT NULL` of a nullable column, and `AS x NOT NULL` likewise.
-/// Returns the table as it was declared, with the names of the repaired columns; `None` if it is not affected.
+/// Releases up to b363a0d stored `DEFAULT x NOT NULL` as the default `x IS NOT NULL` of a nullable
+/// column, and `AS x NOT NULL` likewise. Returns the table as it was declared, with the names of
+/// the repaired columns; `None` if it is not affected.
 pub fn repaired_defaults(table: &Relation) -> Option<(Relation, Vec<String>)> {
     const SUFFIX: &str = " IS NOT NULL";
     let mut expressions = table.columns.iter().flat_map(|c| c.default.iter().chain(&c.generated));
@@ -46,7 +47,8 @@ pub fn repaired_defaults(table: &Relation) -> Option<(Relation, Vec<String>)> {
     (!names.is_empty()).then_some((repaired, names))
 }
 
-/// Releases up to cabf067 did not mark a watermark over `proctime()`. Returns the change that does; `None` if the relation needs none.
+/// Releases up to cabf067 did not mark a watermark over `proctime()`. Returns the change that does;
+/// `None` if the relation needs none.
 pub fn mark_processing_time(old: &Relation) -> Result<Option<CatalogChange>> {
     if !old
         .time
@@ -90,10 +92,12 @@ fn declared_columns(definition: &str) -> Vec<ColumnTree> {
     columns
 }
 
-/// The catalog of release 7d7718c, migrated. The caller rewrites every state table whose schema differs.
+/// The catalog of release 7d7718c, migrated. The caller rewrites every state table whose schema
+/// differs.
 ///
-/// Tables get today's types. Views and sinks are marked with [`AWAITS_REBUILD`], except that one which reads a source keeps its plan and
-/// state where possible: the source may not have the old rows any more.
+/// Tables get today's types. Views and sinks are marked with [`AWAITS_REBUILD`], except that one
+/// which reads a source keeps its plan and state where possible: the source may not have the old
+/// rows any more.
 pub fn migrated_catalog(old: &Catalog) -> Catalog {
     let mut catalog = Catalog { version: old.version + 1, ..old.clone() };
     let mut changed: BTreeSet<ObjectId> = BTreeSet::new();

@@ -1,6 +1,8 @@
-//! Blocks: a sorted piece of one table in memory, whether buffered, decoded from a file, or on its way into one.
+//! Blocks: a sorted piece of one table in memory, whether buffered, decoded from a file, or on its
+//! way into one.
 //!
-//! Invariant: rows are in (key ascending, epoch descending) order; within a file all versions of a key are in one block.
+//! Invariant: rows are in (key ascending, epoch descending) order; within a file all versions of a
+//! key are in one block.
 
 use arrow::array::{Array, ArrayRef, BinaryArray, BooleanArray, RecordBatch, RecordBatchOptions};
 use arrow::buffer::{BooleanBuffer, ScalarBuffer};
@@ -98,7 +100,8 @@ impl SortedBlock {
         self.bisect(from..self.len(), key, after)
     }
 
-    /// A row shortly before the first one whose key is `>= key`, or that row. Seven probes at a time share the latency of their cache misses.
+    /// A row shortly before the first one whose key is `>= key`, or that row. Seven probes at a
+    /// time share the latency of their cache misses.
     pub(crate) fn near(&self, key: &[u8]) -> usize {
         let (mut low, mut step, wanted) = (0, self.len() / 8, key_prefix(key));
         while step > 0 {
@@ -164,7 +167,8 @@ impl SortedBlock {
     }
 }
 
-/// The first 16 bytes of a key as a number that orders as they do; shorter keys are filled with zeros.
+/// The first 16 bytes of a key as a number that orders as they do; shorter keys are filled with
+/// zeros.
 pub(crate) fn key_prefix(key: &[u8]) -> u128 {
     let (mut bytes, len) = ([0; 16], key.len().min(16));
     bytes[..len].copy_from_slice(&key[..len]);

@@ -1,7 +1,8 @@
 //! The shared buffer: what operators wrote and no installed version covers yet.
 //!
-//! Pure bookkeeping, driven under the store's lock: which epochs of a table wait, which are being uploaded, which uploads succeeded.
-//! Invariant: uploads of a table cover disjoint, increasing spans of epochs, and one that fails takes all later ones of the table with it.
+//! Pure bookkeeping, driven under the store's lock: which epochs of a table wait, which are being
+//! uploaded, which uploads succeeded. Invariant: uploads of a table cover disjoint, increasing
+//! spans of epochs, and one that fails takes all later ones of the table with it.
 
 use crate::block::SortedBlock;
 use crate::spill::SpilledRuns;
@@ -83,7 +84,8 @@ impl SharedBuffer {
         Ok(())
     }
 
-    /// Seals the tables' unsealed writes up to `epoch` for an upload. Table IDs are ascending and distinct.
+    /// Seals the tables' unsealed writes up to `epoch` for an upload. Table IDs are ascending and
+    /// distinct.
     pub(crate) fn seal(&mut self, tables: &[TableId], epoch: Epoch) -> Result<Vec<SealedTable>> {
         let mut tables = tables.to_vec();
         tables.sort_unstable();
@@ -186,7 +188,8 @@ impl SharedBuffer {
         Ok(())
     }
 
-    /// An upload failed: it and all later ones of its tables are void, and the next one takes their rows.
+    /// An upload failed: it and all later ones of its tables are void, and the next one takes their
+    /// rows.
     pub(crate) fn failed(&mut self, sealed: &[(TableId, u64)]) {
         for (table, generation) in sealed {
             if let Some(progress) =

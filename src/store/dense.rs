@@ -1,4 +1,5 @@
-//! Lookups of so many keys that most blocks between them have one. A scan of the wanted columns is cheaper then, and keeps the blocks out of the cache.
+//! Lookups of so many keys that most blocks between them have one. A scan of the wanted columns is
+//! cheaper then, and keeps the blocks out of the cache.
 
 use crate::block::{BlockEpochs, SortedBlock};
 use crate::snapshot::{ScanOptions, StoreSnapshot};
@@ -16,7 +17,8 @@ const MIN_PREFIXES: usize = 512;
 const ROWS_PER_LOOKUP: usize = 500;
 
 impl StoreSnapshot {
-    /// Some columns of the rows of [`StoreSnapshot::get_prefixes`]. `None`: the prefixes are too sparse for a scan.
+    /// Some columns of the rows of [`StoreSnapshot::get_prefixes`]. `None`: the prefixes are too
+    /// sparse for a scan.
     pub fn scan_dense(
         &self,
         table: TableId,

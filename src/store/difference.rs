@@ -1,7 +1,8 @@
 //! The multiset difference between the rows of two tables, in bounded memory.
 //!
-//! One pass merges both tables by key and sums weights by a fingerprint of the row, so rows that keep their place cancel at once. A second
-//! pass reads the rows whose sums are not zero. If too many differ, both passes are repeated for ranges of fingerprints.
+//! One pass merges both tables by key and sums weights by a fingerprint of the row, so rows that
+//! keep their place cancel at once. A second pass reads the rows whose sums are not zero. If too
+//! many differ, both passes are repeated for ranges of fingerprints.
 //! The order of the output depends only on the rows, not on how they are stored.
 
 use crate::{ScanOptions, StoreSnapshot};

@@ -1,7 +1,8 @@
 //! Split-block Bloom filters over table keys, with a false positive rate of about 1 %.
 //!
-//! Blocks of 32 bytes, eight 32-bit words; a key sets one bit in each word of one block (Putze, Sanders, Singler: "Cache-,
-//! hash- and space-efficient Bloom filters", 2007; the salts are those of the Parquet format). One cache line per question.
+//! Blocks of 32 bytes, eight 32-bit words; a key sets one bit in each word of one block (Putze,
+//! Sanders, Singler: "Cache-, hash- and space-efficient Bloom filters", 2007; the salts are those
+//! of the Parquet format). One cache line per question.
 
 /// Bits per key. With eight bits set in one block about 1 % of absent keys are reported.
 const BITS_PER_KEY: usize = 11;
@@ -57,7 +58,8 @@ impl BloomFilter {
             == 0
     }
 
-    /// Keeps the positions whose hash may be in the filter. Branch-free, so that cache misses overlap.
+    /// Keeps the positions whose hash may be in the filter. Branch-free, so that cache misses
+    /// overlap.
     pub(crate) fn passing(&self, mut places: Vec<u32>, hash_of: impl Fn(u32) -> u64) -> Vec<u32> {
         let mut kept = 0;
         for at in 0..places.len() {

@@ -1,4 +1,5 @@
-//! Flushes the replicated memtable: the rows of all tables in its oldest segment become one SST of level 0.
+//! Flushes the replicated memtable: the rows of all tables in its oldest segment become one SST of
+//! level 0.
 
 use crate::compaction::claims::MEMTABLE_LEVEL;
 use crate::memtable::MemtableRun;
@@ -10,13 +11,15 @@ use eddyline_protocol::{StoreVersion, VersionDelta};
 use eddyline_types::Result;
 use std::time::Duration;
 
-/// A flush is due at this fraction of the memtable's limit, which leaves room for the commits during the flush.
+/// A flush is due at this fraction of the memtable's limit, which leaves room for the commits
+/// during the flush.
 const DUE_FRACTION: u64 = 4;
 /// Polling costs less than waking at every commit.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Store {
-    /// Waits until the memtable has had rows for the flush interval, is large, or holds up a compaction.
+    /// Waits until the memtable has had rows for the flush interval, is large, or holds up a
+    /// compaction.
     pub async fn wait_for_flush(&self) {
         let mut versions = self.versions();
         while self.inner.levels().version.memtable.is_empty() && versions.changed().await.is_ok() {}
@@ -32,7 +35,8 @@ impl Store {
         }
     }
 
-    /// Writes the oldest segment and passes the delta to `commit`; `None` if the memtable is empty or another flush runs.
+    /// Writes the oldest segment and passes the delta to `commit`; `None` if the memtable is empty
+    /// or another flush runs.
     pub async fn flush_once<T>(
         &self,
         commit: impl FnOnce(VersionDelta) -> T,

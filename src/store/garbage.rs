@@ -1,11 +1,15 @@
 //! Garbage collection: deleting files that no commit can name any more.
 //!
-//! A file is *dead* if a replicated version lacks it and that version's fence has closed its writer. Death is permanent, so any step here
-//! may be delayed without bound. The order of the steps matters:
+//! A file is *dead* if a replicated version lacks it and that version's fence has closed its
+//! writer. Death is permanent, so any step here may be delayed without bound. The order of the
+//! steps matters:
 //!
-//! 1. List the files. Have meta advance the fence, and select the dead ones that no reader of this process has pinned.
-//! 2. Advance the fence again, then read the backups. A backup that is written too late to be seen here notices that advance.
-//! 3. Verify that the store is still ours. A successor then takes over after the listing, and from a backup that step 2 covers.
+//! 1. List the files. Have meta advance the fence, and select the dead ones that no reader of this
+//!    process has pinned.
+//! 2. Advance the fence again, then read the backups. A backup that is written too late to be seen
+//!    here notices that advance.
+//! 3. Verify that the store is still ours. A successor then takes over after the listing, and from
+//!    a backup that step 2 covers.
 //! 4. Delete.
 
 use crate::backup;
@@ -26,11 +30,12 @@ pub const MAX_DELETES_PER_PASS: usize = 10_000;
 /// # Contract
 /// An error, including a timeout, means that the outcome is unknown. Nothing is deleted then.
 pub trait DeletionAuthority: Send + Sync {
-    /// Durably closes all checkpoints that are not in flight, and compactions of versions below the given id. Returns when the version
-    /// that records it is installed in this store.
+    /// Durably closes all checkpoints that are not in flight, and compactions of versions below the
+    /// given id. Returns when the version that records it is installed in this store.
     fn advance_fence(&self, compactions_below: u64) -> BoxFuture<'_, Result<()>>;
 
-    /// Succeeds only if, at some moment during the call, no other server had taken over the object store.
+    /// Succeeds only if, at some moment during the call, no other server had taken over the object
+    /// store.
     fn verify_ownership(&self) -> BoxFuture<'_, Result<()>>;
 }
 

@@ -1,4 +1,5 @@
-//! Point reads: many keys at once, newest source first, filters before blocks, each block loaded once.
+//! Point reads: many keys at once, newest source first, filters before blocks, each block loaded
+//! once.
 
 use crate::block::{self, SortedBlock};
 use crate::filter;
@@ -124,7 +125,8 @@ pub(crate) async fn get_in_passes(
     Ok((positions, block::batch(batches[0].schema(), arrays, places.len())?))
 }
 
-/// Gathers rows given as (block, row). `columns` are positions in the table's schema `stored`; `None` selects all.
+/// Gathers rows given as (block, row). `columns` are positions in the table's schema `stored`;
+/// `None` selects all.
 pub(crate) fn gather(
     blocks: &[Arc<SortedBlock>],
     rows: &[(usize, usize)],
@@ -162,7 +164,8 @@ pub(crate) fn gather(
     block::batch(shown, arrays, rows.len())
 }
 
-/// Arrow's `interleave` inspects every source first, which costs more than the copy when each gives a row or two.
+/// Arrow's `interleave` inspects every source first, which costs more than the copy when each gives
+/// a row or two.
 fn pick(sources: &[&dyn Array], rows: &[(usize, usize)]) -> Result<ArrayRef> {
     fn values<A: ArrayAccessor>(
         sources: Vec<A>,
@@ -275,7 +278,8 @@ impl<'a> MultiGet<'a> {
         self.open.retain(|place| found[*place as usize] == KeyStatus::Open);
     }
 
-    /// Searches local runs one by one, since a newer one may spare the others. From the first remote run on, all are probed at once.
+    /// Searches local runs one by one, since a newer one may spare the others. From the first
+    /// remote run on, all are probed at once.
     async fn search_runs(
         &mut self,
         table: TableId,
@@ -378,7 +382,8 @@ impl<'a> MultiGet<'a> {
     }
 }
 
-/// Loads blocks by ascending number, through the cache. On a remote store all misses take one round of requests.
+/// Loads blocks by ascending number, through the cache. On a remote store all misses take one round
+/// of requests.
 pub(crate) async fn load(
     file: &Arc<SstFile>,
     section: &SstSection,

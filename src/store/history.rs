@@ -1,7 +1,8 @@
 //! History retention: keeps superseded row versions readable, for time travel and change feeds.
 //!
-//! Uploads write one version of a row per commit, with that commit's epoch, so history exists until compaction removes it. For tables that
-//! retain history, compaction keeps versions newer than the horizon, and the store version records the oldest readable epoch.
+//! Uploads write one version of a row per commit, with that commit's epoch, so history exists until
+//! compaction removes it. For tables that retain history, compaction keeps versions newer than the
+//! horizon, and the store version records the oldest readable epoch.
 
 use crate::compaction::picker::CompactionTask;
 use crate::snapshot::StoreSnapshot;
@@ -91,7 +92,8 @@ impl HistoryRetention {
             for (part, horizon) in
                 file.tables.iter().filter_map(|part| Some((part, *horizons.get(&part.table)?)))
             {
-                // The file's newest epoch may be another table's: a reader at this table's newest commit has missed nothing.
+                // The file's newest epoch may be another table's: a reader at this table's newest
+                // commit has missed nothing.
                 let newest = version
                     .committed
                     .get(&part.table)
@@ -110,7 +112,8 @@ impl Store {
         self.inner.history.tables.lock().insert(table);
     }
 
-    /// Retains history, from the next commit on, for the tables that `of` returns. History up to the returned epochs may be discarded.
+    /// Retains history, from the next commit on, for the tables that `of` returns. History up to
+    /// the returned epochs may be discarded.
     pub fn keep_changes(&self, of: impl Fn() -> BTreeMap<TableId, Epoch> + Send + Sync + 'static) {
         *self.inner.history.followed.lock() = Arc::new(of);
     }
@@ -120,7 +123,8 @@ impl Store {
         *self.inner.history.first_keys.lock() = Arc::new(keys);
     }
 
-    /// Lets compaction drop versions superseded at or before this epoch. By default it drops all superseded versions.
+    /// Lets compaction drop versions superseded at or before this epoch. By default it drops all
+    /// superseded versions.
     pub fn forget_before(&self, epoch: Epoch) {
         self.inner.history.horizon.store(epoch.0, Ordering::Relaxed);
     }
@@ -132,7 +136,8 @@ impl StoreSnapshot {
         self.version().history.get(&table).copied()
     }
 
-    /// A snapshot that shows what the table had at its last commit at or before `epoch`, and the epoch to read it at; `None`: that is not kept.
+    /// A snapshot that shows what the table had at its last commit at or before `epoch`, and the
+    /// epoch to read it at; `None`: that is not kept.
     pub fn at(mut self, table: TableId, epoch: Epoch) -> Option<(StoreSnapshot, Epoch)> {
         let committed = self.committed(table);
         if epoch >= committed {

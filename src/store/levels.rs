@@ -1,7 +1,7 @@
 //! A version, opened: for every table the files that may hold its rows, newest first.
 //!
-//! Invariant: for one key, a lower level has newer data than a higher one, and in level 0 later files are newer.
-//! In every other level, the files of one table are sorted and disjoint.
+//! Invariant: for one key, a lower level has newer data than a higher one, and in level 0 later
+//! files are newer. In every other level, the files of one table are sorted and disjoint.
 
 use crate::memtable::{MemtableRun, OpenSegment};
 use crate::sst::read::{ReadContext, SstFile};

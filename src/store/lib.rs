@@ -1,13 +1,16 @@
 //! The state store: an LSM of Arrow blocks on an object store.
 //!
-//! One concrete type, [`Store`], with the object store as the only seam below it. The store decides nothing about commits: it hands
-//! out a `VersionDelta` for an upload or a compaction, meta commits it through Raft, and [`Store::install`] makes the new version readable.
+//! One concrete type, [`Store`], with the object store as the only seam below it. The store decides
+//! nothing about commits: it hands out a `VersionDelta` for an upload or a compaction, meta commits
+//! it through Raft, and [`Store::install`] makes the new version readable.
 //!
-//! Reading order: [`store`] (the handle), `block` (sorted rows in memory), `buffer` (what is not committed), `upload` (buffer to files),
-//! `memtable` and `flush` (small checkpoints), `spill` (large transactions), `snapshot` (reads),
-//! `sst` (the file format), `levels` (a version, opened), `merge` and `source` (the k-way merge), `scan`, `get`, `prefixes`, `cache`, `filter`,
-//! `prefetch` and `refill` (hiding a remote store's latency), [`compaction`], `history` (retention), `row_versions` (changes by commit),
-//! [`verify`], [`backup`], `garbage` (unreferenced files), `stats`.
+//! Reading order: [`store`] (the handle), `block` (sorted rows in memory), `buffer` (what is not
+//! committed), `upload` (buffer to files), `memtable` and `flush` (small checkpoints), `spill`
+//! (large transactions), `snapshot` (reads), `sst` (the file format), `levels` (a version, opened),
+//! `merge` and `source` (the k-way merge), `scan`, `get`, `prefixes`, `cache`, `filter`, `prefetch`
+//! and `refill` (hiding a remote store's latency), [`compaction`], `history` (retention),
+//! `row_versions` (changes by commit), [`verify`], [`backup`], `garbage` (unreferenced files),
+//! `stats`.
 
 pub mod backup;
 mod block;

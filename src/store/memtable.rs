@@ -1,7 +1,8 @@
 //! Encodes and reads the rows of the replicated memtable.
 //!
-//! Each table's blocks form a merge tree: [`FAN_IN`] runs of one height become one run, so a read visits a logarithmic number of them.
-//! Versions share the runs, and a run is decoded and merged only when it is first read.
+//! Each table's blocks form a merge tree: [`FAN_IN`] runs of one height become one run, so a read
+//! visits a logarithmic number of them. Versions share the runs, and a run is decoded and merged
+//! only when it is first read.
 
 use crate::block::{BlockEpochs, SortedBlock};
 use crate::buffer::SealedTable;
@@ -68,7 +69,8 @@ pub(crate) async fn encode_all(
     })
 }
 
-/// Encodes a table's buffered blocks as the rows of one checkpoint: the index of a section with one block, then that block.
+/// Encodes a table's buffered blocks as the rows of one checkpoint: the index of a section with one
+/// block, then that block.
 pub(crate) fn encode(
     table: TableId,
     epoch: Epoch,
@@ -119,8 +121,8 @@ impl LoggedBlockDecoder {
 
 /// Merges one or more blocks, oldest first, and keeps tombstones.
 ///
-/// Without history, each key keeps its newest row under the *oldest* epoch. The newest one could collide with the same key in a file
-/// that another node wrote for that epoch.
+/// Without history, each key keeps its newest row under the *oldest* epoch. The newest one could
+/// collide with the same key in a file that another node wrote for that epoch.
 fn merge(mut blocks: Vec<Arc<SortedBlock>>, keeps_history: bool) -> Result<Arc<SortedBlock>> {
     let [oldest, .., newest] = blocks.as_slice() else {
         return blocks.pop().ok_or_else(|| Error::internal("a merge has no input"));
@@ -198,7 +200,8 @@ impl RunContent {
                 for LoggedBlock { table, epoch, bytes, .. } in logged.iter().map(AsRef::as_ref) {
                     let damaged = |reason| {
                         Error::corruption(format!(
-                            "the logged rows of table {table} at epoch {epoch} are damaged: {reason}"
+                            "the logged rows of table {table} at epoch {epoch} are damaged: \
+                             {reason}"
                         ))
                     };
                     blocks.push(Arc::new(decoder.decode(bytes).map_err(damaged)?));

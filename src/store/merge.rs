@@ -1,8 +1,10 @@
-//! The k-way merge of sorted blocks: for every key the newest row at or below an epoch, in ascending or descending key order.
+//! The k-way merge of sorted blocks: for every key the newest row at or below an epoch, in
+//! ascending or descending key order.
 //!
 //! The merge does no I/O: it reports which inputs need a block, and [`crate::source`] reads them.
-//! It compares 16-byte key prefixes held as integers, picks by a tournament tree, and gathers rows columnwise; a stretch of rows that
-//! meets no competitor is passed on as a slice. No allocation per row.
+//! It compares 16-byte key prefixes held as integers, picks by a tournament tree, and gathers rows
+//! columnwise; a stretch of rows that meets no competitor is passed on as a slice. No allocation
+//! per row.
 
 use crate::block::{self, BlockEpochs, SortedBlock, prefix};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray};
@@ -30,7 +32,8 @@ pub(crate) struct MergeOptions {
     pub slice_rows: usize,
     /// All output rows get this epoch.
     pub epoch: Epoch,
-    /// Also emits every version newer than this, with its own epoch; all versions of a key are in one block. Forward only.
+    /// Also emits every version newer than this, with its own epoch; all versions of a key are in
+    /// one block. Forward only.
     pub history: Option<Epoch>,
 }
 
@@ -112,7 +115,8 @@ impl BlockMerger {
         for leaf in 0..leaves {
             tree[leaves + leaf] = leaf as u32;
         }
-        // Every node must point to a leaf of its own subtree, even an unused one: a match won by another leaf would never be replayed.
+        // Every node must point to a leaf of its own subtree, even an unused one: a match won by
+        // another leaf would never be replayed.
         for node in (1..leaves).rev() {
             tree[node] = tree[node * 2];
         }
@@ -202,7 +206,8 @@ impl BlockMerger {
         }
     }
 
-    /// Whether this epoch is within the retained history, so that the versions it supersedes are kept too.
+    /// Whether this epoch is within the retained history, so that the versions it supersedes are
+    /// kept too.
     fn is_past(&self, epoch: Epoch) -> bool {
         self.options.history.is_some_and(|horizon| epoch > horizon)
     }
@@ -317,7 +322,8 @@ impl BlockMerger {
             };
             if self.options.reverse { key > rival_key } else { key < rival_key }
         };
-        // The competing row goes out even when its key is the rival's too (an older version of it waits there).
+        // The competing row goes out even when its key is the rival's too (an older version of it
+        // waits there).
         if left == 1 || wins(left - 1) {
             return left;
         }
@@ -473,7 +479,8 @@ impl BlockMerger {
         Ok(Some(SortedBlock { keys, epochs, tombstones, rows }))
     }
 
-    /// The epochs of the pending rows. Those at or before the horizon are indistinguishable to readers, so they share one.
+    /// The epochs of the pending rows. Those at or before the horizon are indistinguishable to
+    /// readers, so they share one.
     fn epochs(&self) -> BlockEpochs {
         let Some(horizon) = self.options.history else {
             return BlockEpochs::Same(self.options.epoch);

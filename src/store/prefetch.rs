@@ -1,6 +1,8 @@
-//! Prefetching for forward scans. Per sorted run, a task plans the blocks of all key ranges and keeps a window of requests in flight.
+//! Prefetching for forward scans. Per sorted run, a task plans the blocks of all key ranges and
+//! keeps a window of requests in flight.
 //!
-//! It only saves time: a scan reads for itself whatever was not prefetched, and so also reports errors.
+//! It only saves time: a scan reads for itself whatever was not prefetched, and so also reports
+//! errors.
 
 use crate::row_groups::{MIN_SCAN_BLOCKS, RowGroup, ScanCondition};
 use crate::sst::encode::EncodedBlock;
@@ -20,7 +22,8 @@ use tokio_util::task::AbortOnDropHandle;
 const WINDOW_BATCHES: usize = 16;
 const MIN_BATCH_BYTES: usize = 64 << 10;
 const MAX_BATCH_BYTES: usize = 2 << 20;
-/// Batches that stay after the scan has reached them, because the next page of a paged scan may start in the previous one.
+/// Batches that stay after the scan has reached them, because the next page of a paged scan may
+/// start in the previous one.
 const HELD_BATCHES: usize = 2;
 const CONCURRENT_OPENS: usize = 32;
 
@@ -36,7 +39,8 @@ impl PrefetchBudget {
     }
 }
 
-/// Keeps prefetching between the pages of a scan, also across snapshots. All pages must have the same table, columns and end.
+/// Keeps prefetching between the pages of a scan, also across snapshots. All pages must have the
+/// same table, columns and end.
 #[derive(Clone, Default)]
 pub struct ReadAhead(pub(crate) Arc<parking_lot::Mutex<Vec<Arc<RunPrefetcher>>>>);
 
@@ -101,7 +105,8 @@ impl RunPrefetcher {
         self.files.iter().position(|own| Arc::ptr_eq(own, file))
     }
 
-    /// Waits for a block of the file at a position, and gives up the earlier ones. `None`: it was not prefetched.
+    /// Waits for a block of the file at a position, and gives up the earlier ones. `None`: it was
+    /// not prefetched.
     pub(crate) async fn block(&self, file: usize, number: usize) -> Option<EncodedBlock> {
         let (ahead, held) = &mut *self.batches.lock().await;
         while held
@@ -153,7 +158,8 @@ impl PrefetchPlan {
     ) -> Option<()> {
         let table = self.table;
         let mut rows = 0;
-        // Spawned, because the scan waits for the same sections while this task is blocked on the window.
+        // Spawned, because the scan waits for the same sections while this task is blocked on the
+        // window.
         let open = move |file: Arc<SstFile>| {
             AbortOnDropHandle::new(spawn::task("prefetch-open", async move {
                 Some((file.section(table).await.ok()??, file))

@@ -1,4 +1,5 @@
-//! Cache refill: a node downloads the new files of the tables that it reads, and evicts the files that compactions have replaced.
+//! Cache refill: a node downloads the new files of the tables that it reads, and evicts the files
+//! that compactions have replaced.
 
 use crate::sst::read::{CACHED_WHOLE_READ, SstFile};
 use crate::store::Store;
@@ -33,7 +34,8 @@ impl RecentReads {
 }
 
 impl Store {
-    /// Caches what these files hold of recently read tables. They need not be committed yet. A failure only leaves misses.
+    /// Caches what these files hold of recently read tables. They need not be committed yet. A
+    /// failure only leaves misses.
     pub async fn refill(&self, files: &[Arc<SstInfo>]) {
         let levels = self.inner.levels();
         let mut hot_bytes: BTreeMap<TableId, u64> =

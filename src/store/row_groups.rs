@@ -1,7 +1,8 @@
-//! Row groups: how long scans read a file. Blocks are sized for key lookups, so a scan decodes many at once, one column at a time.
+//! Row groups: how long scans read a file. Blocks are sized for key lookups, so a scan decodes many
+//! at once, one column at a time.
 //!
-//! Row groups are not stored. Each of their columns is cached on its own. Zone maps, and then the columns of the scan's conditions, decide
-//! which blocks are decoded further.
+//! Row groups are not stored. Each of their columns is cached on its own. Zone maps, and then the
+//! columns of the scan's conditions, decide which blocks are decoded further.
 
 use crate::block::{self, SortedBlock};
 use crate::prefetch::RunPrefetcher;

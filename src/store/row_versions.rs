@@ -1,4 +1,5 @@
-//! Reads the row versions that commits wrote to a table. They are available within the table's retained history.
+//! Reads the row versions that commits wrote to a table. They are available within the table's
+//! retained history.
 
 use crate::block::{BlockEpochs, SortedBlock};
 use crate::levels::TableRun;
@@ -108,7 +109,8 @@ pub struct RowVersionBlocks {
 }
 
 impl StoreSnapshot {
-    /// The row versions committed after `after`. History must be retained from that epoch on: see [`StoreSnapshot::first_epoch`].
+    /// The row versions committed after `after`. History must be retained from that epoch on: see
+    /// [`StoreSnapshot::first_epoch`].
     pub async fn written(&self, table: TableId, after: Epoch) -> Result<RowVersionBlocks> {
         let schema = self.check(table, self.committed(table))?;
         let mut runs = Vec::new();
@@ -179,7 +181,8 @@ impl RowVersionBlocks {
         self.read_runs(0..self.runs.len(), after, upto)
     }
 
-    /// The versions of the only commit after `after` and up to `upto`, in groups. Each group's keys are greater than those of the group before.
+    /// The versions of the only commit after `after` and up to `upto`, in groups. Each group's keys
+    /// are greater than those of the group before.
     pub fn read_by_key(
         &self,
         after: Epoch,

@@ -1,4 +1,5 @@
-//! Range scans of a snapshot: which blocks take part, and the merge over them as a stream of batches.
+//! Range scans of a snapshot: which blocks take part, and the merge over them as a stream of
+//! batches.
 
 use crate::block::SortedBlock;
 use crate::levels::TableRun;
@@ -24,10 +25,12 @@ const BATCH_ROWS: usize = 4096;
 /// Blocks that all local runs together read ahead.
 const AHEAD_BLOCKS: usize = 1024;
 
-/// Only the oldest runs, which are the largest, are read by row groups. That bounds a scan's memory.
+/// Only the oldest runs, which are the largest, are read by row groups. That bounds a scan's
+/// memory.
 const GROUPED_RUNS: usize = 6;
 
-/// [`FileChain::row_groups`] for a run with this many older ones. Only the oldest skips blocks: a row of another may hide one that matches.
+/// [`FileChain::row_groups`] for a run with this many older ones. Only the oldest skips blocks: a
+/// row of another may hide one that matches.
 fn row_groups(options: &ScanOptions, older_runs: usize) -> Option<Vec<ScanCondition>> {
     let is_long =
         options.limit.is_none_or(|rows| rows > BATCH_ROWS) || options.read_ahead.is_some();
@@ -76,7 +79,8 @@ pub(crate) fn scan_ranges(
     scans.flatten_stream().boxed()
 }
 
-/// Starts or resumes the prefetching of ascending ranges: of the runs that need the network, and those that a paged scan reads block by block.
+/// Starts or resumes the prefetching of ascending ranges: of the runs that need the network, and
+/// those that a paged scan reads block by block.
 fn prefetch(
     snapshot: &StoreSnapshot,
     table: TableId,
@@ -255,7 +259,8 @@ fn memory_sources(
     Ok(sources)
 }
 
-/// Chains the disjoint blocks of one epoch (shards own vnode ranges), so that the merge has fewer inputs.
+/// Chains the disjoint blocks of one epoch (shards own vnode ranges), so that the merge has fewer
+/// inputs.
 pub(crate) fn chains(blocks: &[Arc<SortedBlock>]) -> Vec<Vec<Arc<SortedBlock>>> {
     let mut sorted: Vec<&Arc<SortedBlock>> = blocks.iter().filter(|b| b.len() > 0).collect();
     sorted.sort_by(|a, b| a.key(0).cmp(b.key(0)));

@@ -47,7 +47,8 @@ impl Default for ScanOptions {
     }
 }
 
-/// A pinned view of the store: a version and the shared buffer at one moment. Files of the version are not deleted while it lives.
+/// A pinned view of the store: a version and the shared buffer at one moment. Files of the version
+/// are not deleted while it lives.
 #[derive(Clone)]
 pub struct StoreSnapshot {
     pub(crate) levels: Arc<OpenVersion>,
@@ -59,8 +60,9 @@ pub struct StoreSnapshot {
 }
 
 impl StoreSnapshot {
-    /// Rows of a table at an epoch, in key order, as batches of up to a few thousand rows. Tombstones and newer rows are not shown.
-    /// An epoch below the table's committed one (a commit came in between) is an error of kind `Conflict`: read the frontier again.
+    /// Rows of a table at an epoch, in key order, as batches of up to a few thousand rows.
+    /// Tombstones and newer rows are not shown. An epoch below the table's committed one (a commit
+    /// came in between) is an error of kind `Conflict`: read the frontier again.
     pub fn scan(
         &self,
         table: TableId,
@@ -70,7 +72,8 @@ impl StoreSnapshot {
         crate::scan::scan(self.clone(), table, epoch, options)
     }
 
-    /// Scans one range after the other, in place of `options.range`. Ascending ranges are fetched concurrently from a remote store.
+    /// Scans one range after the other, in place of `options.range`. Ascending ranges are fetched
+    /// concurrently from a remote store.
     pub fn scan_ranges(
         &self,
         table: TableId,
@@ -81,7 +84,8 @@ impl StoreSnapshot {
         crate::scan::scan_ranges(self.clone(), table, epoch, ranges, options)
     }
 
-    /// Rows of the given table keys at an epoch (any order, duplicates allowed): for each found key its position in `keys`, and its row. Positions ascend.
+    /// Rows of the given table keys at an epoch (any order, duplicates allowed): for each found key
+    /// its position in `keys`, and its row. Positions ascend.
     pub async fn get(
         &self,
         table: TableId,
@@ -95,8 +99,9 @@ impl StoreSnapshot {
         crate::get::get(self, table, epoch, keys, columns).await
     }
 
-    /// All rows whose table keys start with one of the prefixes, at an epoch, in key order. Prefixes ascend, and none is the beginning of another.
-    /// `None`: beyond the first block of each prefix in each file, they fill more than `max_blocks` blocks.
+    /// All rows whose table keys start with one of the prefixes, at an epoch, in key order.
+    /// Prefixes ascend, and none is the beginning of another. `None`: beyond the first block of
+    /// each prefix in each file, they fill more than `max_blocks` blocks.
     pub async fn get_prefixes(
         &self,
         table: TableId,
@@ -107,7 +112,8 @@ impl StoreSnapshot {
         crate::prefixes::prefixes(self, table, epoch, prefixes, max_blocks).await
     }
 
-    /// The rows of each prefix in turn, in key order. Prefixes come in any order and may repeat. `None`: the rows are too many or too large.
+    /// The rows of each prefix in turn, in key order. Prefixes come in any order and may repeat.
+    /// `None`: the rows are too many or too large.
     pub fn read_prefixes<'a>(
         &'a self,
         table: TableId,
@@ -119,7 +125,8 @@ impl StoreSnapshot {
         Box::pin(crate::prefixes::each_prefix(self, table, epoch, prefixes, max_rows, columns))
     }
 
-    /// The first rows of a window, in its order. It ignores an overlay. `None`: they are too many or too large, and need a scan.
+    /// The first rows of a window, in its order. It ignores an overlay. `None`: they are too many
+    /// or too large, and need a scan.
     pub fn read_window<'a>(
         &'a self,
         table: TableId,
@@ -162,12 +169,14 @@ impl StoreSnapshot {
         &self.levels.version
     }
 
-    /// The newest durable epoch of a table in this snapshot; zero if it has none. Reads must be at or above it.
+    /// The newest durable epoch of a table in this snapshot; zero if it has none. Reads must be at
+    /// or above it.
     pub fn committed(&self, table: TableId) -> Epoch {
         self.levels.committed(table)
     }
 
-    /// Makes scans and gets read a transaction's rows above the stored ones. The snapshot is then for their table only.
+    /// Makes scans and gets read a transaction's rows above the stored ones. The snapshot is then
+    /// for their table only.
     pub fn set_overlay(&mut self, rows: SpilledRows) {
         self.overlay = Some(Arc::new(rows));
     }
@@ -203,7 +212,8 @@ impl StoreSnapshot {
         self.buffers.get(&table)
     }
 
-    /// Reads a table with these columns: the catalog may know an altered table before its shards do.
+    /// Reads a table with these columns: the catalog may know an altered table before its shards
+    /// do.
     pub fn register(&mut self, table: &TableDesc) {
         if self.tables.get(&table.id).is_some_and(|schema| *schema != table.schema) {
             self.tables.insert(table.id, table.schema.clone());

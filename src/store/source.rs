@@ -1,4 +1,5 @@
-//! Where a merge's blocks come from: the shared buffer or a chain of files; and the loop that feeds the merge.
+//! Where a merge's blocks come from: the shared buffer or a chain of files; and the loop that feeds
+//! the merge.
 
 use crate::block::{self, SortedBlock};
 use crate::merge::{BlockMerger, MergeOptions, MergeStep};
@@ -52,7 +53,8 @@ pub(crate) struct FileChain {
     pub ahead: usize,
     /// Limit of `ahead`.
     pub max_ahead: usize,
-    /// Number of blocks to cache. The rest of a long scan decodes only the wanted columns and bypasses the cache.
+    /// Number of blocks to cache. The rest of a long scan decodes only the wanted columns and
+    /// bypasses the cache.
     pub keep: usize,
     pub prefetcher: Option<Arc<RunPrefetcher>>,
     /// If long ranges are read by row groups: the conditions by which blocks may be skipped.

@@ -70,7 +70,8 @@ pub struct StoreStats {
 }
 
 impl Store {
-    /// Exports the gauges of a remote store and samples its cost, until the future is dropped. A local store exports zeros.
+    /// Exports the gauges of a remote store and samples its cost, until the future is dropped. A
+    /// local store exports zeros.
     pub async fn monitor(self) {
         metrics::counter!("eddyline_object_store_throttled_total").increment(0);
         loop {

@@ -1,7 +1,8 @@
 //! The store's handle: what operators, readers and meta call.
 //!
-//! One lock guards the current version and the shared buffer; it is never held over I/O. Readers take both at once as a [`StoreSnapshot`]
-//! and then need no lock. The store decides nothing about commits: whoever calls it does.
+//! One lock guards the current version and the shared buffer; it is never held over I/O. Readers
+//! take both at once as a [`StoreSnapshot`] and then need no lock. The store decides nothing about
+//! commits: whoever calls it does.
 
 use crate::block::{self, BlockEpochs, SortedBlock};
 use crate::buffer::{SealedTable, SharedBuffer};
@@ -38,13 +39,15 @@ pub struct StoreConfig {
     pub shared_buffer_bytes: usize,
     /// Target size of an SST.
     pub file_size_bytes: usize,
-    /// How long dead files are kept for reads on other nodes. A read that takes longer may fail; committed data does not depend on it.
+    /// How long dead files are kept for reads on other nodes. A read that takes longer may fail;
+    /// committed data does not depend on it.
     pub reader_grace: Duration,
     /// How long rows stay in the replicated memtable. Zero: every checkpoint is uploaded.
     pub flush_interval: Duration,
     /// A larger checkpoint is uploaded.
     pub logged_checkpoint_bytes: usize,
-    /// While the memtable holds this much, every checkpoint is uploaded. So writers wait if the object store is down.
+    /// While the memtable holds this much, every checkpoint is uploaded. So writers wait if the
+    /// object store is down.
     pub memtable_bytes: u64,
     /// Memory for blocks that scans have fetched ahead.
     pub prefetch_bytes: usize,
@@ -74,7 +77,8 @@ impl Default for StoreConfig {
     }
 }
 
-/// The longest that [`Store::admit`] stalls a writer. One stuck domain must not block the others, and memory has other limits too.
+/// The longest that [`Store::admit`] stalls a writer. One stuck domain must not block the others,
+/// and memory has other limits too.
 const ADMIT_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Shards and uploads of a dropped table may go on for a while.
@@ -89,7 +93,8 @@ const URGENT_RUNS: usize = 24;
 /// The write delay per excess run, and its maximum.
 const DELAY: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(500));
 
-/// Files in flight to a remote store. Those of a checkpoint are together smaller than the rows that it frees.
+/// Files in flight to a remote store. Those of a checkpoint are together smaller than the rows that
+/// it frees.
 const CHECKPOINT_UPLOADS: usize = 4;
 const COMPACTION_UPLOADS: usize = 2;
 
@@ -144,7 +149,8 @@ struct StoreState {
 }
 
 impl Store {
-    /// Opens a store over an object store, reading `version` (from meta's state). Does no I/O beyond what is needed to use it.
+    /// Opens a store over an object store, reading `version` (from meta's state). Does no I/O
+    /// beyond what is needed to use it.
     pub async fn open(
         objects: ObjectStorage,
         config: StoreConfig,
@@ -211,8 +217,9 @@ impl Store {
         }
     }
 
-    /// Puts an operator's changes of an epoch into the shared buffer, readable at once at `epoch` and later.
-    /// Several writes of one table and epoch are allowed if their keys are disjoint (shards own different vnodes).
+    /// Puts an operator's changes of an epoch into the shared buffer, readable at once at `epoch`
+    /// and later. Several writes of one table and epoch are allowed if their keys are disjoint
+    /// (shards own different vnodes).
     pub fn write(&self, epoch: Epoch, write: TableWrite) -> Result<()> {
         block::check_write(&write.keys, &write.rows, write.tombstones.as_ref())?;
         if write.rows.num_rows() == 0 {
@@ -239,7 +246,8 @@ impl Store {
         Ok(())
     }
 
-    /// Cancels compactions and waits until no file is being encoded, so that the runtime can stop. Returns `false` on timeout.
+    /// Cancels compactions and waits until no file is being encoded, so that the runtime can stop.
+    /// Returns `false` on timeout.
     pub async fn close(&self, wait: Duration) -> bool {
         self.inner.closing.store(true, Ordering::Relaxed);
         let deadline = clock::now() + wait;
@@ -252,7 +260,8 @@ impl Store {
         true
     }
 
-    /// Whether compaction should run without pauses: there is a backlog, or a full compaction was requested.
+    /// Whether compaction should run without pauses: there is a backlog, or a full compaction was
+    /// requested.
     pub(crate) fn is_behind(&self) -> bool {
         let StoreVersion { levels, vacuum, .. } = &*self.inner.levels().version;
         let runs = *self.inner.level_0_files.borrow()
@@ -271,7 +280,8 @@ impl Store {
             .await;
     }
 
-    /// The largest number of sorted runs of these tables in excess of the unthrottled number, or the excess of the whole store.
+    /// The largest number of sorted runs of these tables in excess of the unthrottled number, or
+    /// the excess of the whole store.
     fn debt(&self, tables: &[TableId]) -> usize {
         let levels = self.inner.state.lock().levels.clone();
         let runs = tables.iter().map(|table| levels.file_runs(*table)).max();
@@ -280,8 +290,9 @@ impl Store {
         runs.unwrap_or(0).saturating_sub(UNTHROTTLED_RUNS).max(of_store)
     }
 
-    /// Throttles a writer between epochs. Waits up to a deadline while the shared buffer is over its limit, and in proportion to the compaction
-    /// debt, so that writes slow down before reads do. The writer's own tables count first, so one busy job does not slow the others.
+    /// Throttles a writer between epochs. Waits up to a deadline while the shared buffer is over
+    /// its limit, and in proportion to the compaction debt, so that writes slow down before reads
+    /// do. The writer's own tables count first, so one busy job does not slow the others.
     /// `since` is the start of the first epoch with waiting rows.
     pub async fn admit(&self, tables: &[TableId], since: clock::Instant) {
         self.room().await;
@@ -304,23 +315,27 @@ impl Store {
             let left = deadline.saturating_duration_since(clock::now());
             if left.is_zero() || clock::timeout(left, freed).await.is_none() {
                 tracing::warn!(
-                    "the shared buffer is over its limit for {ADMIT_DEADLINE:?}; admitting writes anyway"
+                    "the shared buffer is over its limit for {ADMIT_DEADLINE:?}; admitting writes \
+                     anyway"
                 );
                 return;
             }
         }
     }
 
-    /// Writes all that the tables have buffered up to `epoch` into SSTs, or into the delta itself if it is small. Rows of one key are merged: only the newest at or
-    /// below `epoch` is kept. The buffer stays readable until the delta is installed. Nothing buffered: a delta without files.
+    /// Writes all that the tables have buffered up to `epoch` into SSTs, or into the delta itself
+    /// if it is small. Rows of one key are merged: only the newest at or below `epoch` is kept. The
+    /// buffer stays readable until the delta is installed. Nothing buffered: a delta without files.
     ///
-    /// Several uploads of a table may run at once, in increasing epochs; their deltas must be committed in that order. When one fails,
-    /// those after it fail too, and a later one takes the rows of all of them.
+    /// Several uploads of a table may run at once, in increasing epochs; their deltas must be
+    /// committed in that order. When one fails, those after it fail too, and a later one takes the
+    /// rows of all of them.
     pub async fn upload(&self, tables: &[TableId], epoch: Epoch) -> Result<VersionDelta> {
         self.upload_with_retries(tables, epoch, |_, _| None).await
     }
 
-    /// [`Store::upload`] that retries failed puts. The callback gets the error and the failure count, and returns a delay or `None` to give up.
+    /// [`Store::upload`] that retries failed puts. The callback gets the error and the failure
+    /// count, and returns a delay or `None` to give up.
     pub async fn upload_with_retries(
         &self,
         tables: &[TableId],
@@ -391,7 +406,8 @@ impl Store {
         self.inner.is_logging_suspended.store(is_suspended, Ordering::Relaxed);
     }
 
-    /// Makes a committed version readable and forgets buffered writes that it covers. Versions come in increasing ids.
+    /// Makes a committed version readable and forgets buffered writes that it covers. Versions come
+    /// in increasing ids.
     pub fn install(&self, version: Arc<StoreVersion>) {
         let previous = self.inner.state.lock().levels.clone();
         if !supersedes(&version, &previous.version) {
@@ -466,7 +482,8 @@ impl Store {
         }
     }
 
-    /// Forgets what the tables have buffered and not committed (their domain was rolled back). Uploads of them that still run will fail.
+    /// Forgets what the tables have buffered and not committed (their domain was rolled back).
+    /// Uploads of them that still run will fail.
     pub fn discard(&self, tables: &[TableId]) {
         self.with_buffer(|buffer| tables.iter().for_each(|table| buffer.discard(*table)));
     }
@@ -512,7 +529,8 @@ impl Store {
         &self.inner.objects
     }
 
-    /// Deletes files that no commit can name any more and that no reader or backup needs. Returns how many.
+    /// Deletes files that no commit can name any more and that no reader or backup needs. Returns
+    /// how many.
     pub async fn collect_garbage(
         &self,
         authority: &dyn garbage::DeletionAuthority,
@@ -560,8 +578,8 @@ impl StoreInner {
         }
     }
 
-    /// Runs an encoder on the blocking pool and puts its files as they come. Few are in memory at once.
-    /// `retry_delay`: as for [`Store::upload_with_retries`].
+    /// Runs an encoder on the blocking pool and puts its files as they come. Few are in memory at
+    /// once. `retry_delay`: as for [`Store::upload_with_retries`].
     pub(crate) async fn put_files<E>(
         &self,
         writer: SstOrigin,

@@ -1,7 +1,9 @@
-//! Stripes: an SST section's rows in key order across vnodes, built on demand and kept in the block cache.
+//! Stripes: an SST section's rows in key order across vnodes, built on demand and kept in the block
+//! cache.
 //!
-//! A section is sorted by vnode first, so a key range lies in up to 256 of its blocks. A stripe is a copy of all row versions of one key range, as
-//! if they were in vnode 0. The first keys of the blocks are a sample of the section's keys, and serve as the stripes' boundaries.
+//! A section is sorted by vnode first, so a key range lies in up to 256 of its blocks. A stripe is
+//! a copy of all row versions of one key range, as if they were in vnode 0. The first keys of the
+//! blocks are a sample of the section's keys, and serve as the stripes' boundaries.
 
 use crate::block::{BlockEpochs, SortedBlock};
 use crate::get::{gather, load};

@@ -1,4 +1,5 @@
-//! The write path from the shared buffer into files: merge, encode on the blocking pool, put, report.
+//! The write path from the shared buffer into files: merge, encode on the blocking pool, put,
+//! report.
 
 use crate::block::{BlockEpochs, SortedBlock};
 use crate::buffer::SealedTable;
@@ -58,8 +59,9 @@ pub(crate) struct SstOptions {
     pub format: u32,
 }
 
-/// Merges and encodes the tables (ascending ids) into files, which go out one by one. Runs on a blocking thread.
-/// Every row gets `epoch`: nobody reads below an epoch that is committed, and one epoch per file lets readers pass blocks through.
+/// Merges and encodes the tables (ascending ids) into files, which go out one by one. Runs on a
+/// blocking thread. Every row gets `epoch`: nobody reads below an epoch that is committed, and one
+/// epoch per file lets readers pass blocks through.
 pub(crate) async fn encode(
     tables: Vec<UploadTable>,
     epoch: Epoch,

@@ -1,4 +1,5 @@
-//! Verifies the current version, bypassing the caches: checksums, row order, and the consistency of files with their metadata.
+//! Verifies the current version, bypassing the caches: checksums, row order, and the consistency of
+//! files with their metadata.
 //!
 //! This finds corruption before queries do, while a copy to restore from may still exist.
 
@@ -36,13 +37,15 @@ pub struct VerifyReport {
     pub bytes: u64,
     /// Their rows, tombstones and superseded ones included.
     pub rows: u64,
-    /// Objects that no version names: uploads that are not committed, and garbage that will be deleted.
+    /// Objects that no version names: uploads that are not committed, and garbage that will be
+    /// deleted.
     pub unnamed: u64,
     pub problems: Vec<CorruptObject>,
 }
 
 impl Store {
-    /// Verifies the current version. Errors: the object store cannot be read; damage is a [`CorruptObject`], and the rest is verified all the same.
+    /// Verifies the current version. Errors: the object store cannot be read; damage is a
+    /// [`CorruptObject`], and the rest is verified all the same.
     pub async fn verify(&self) -> Result<VerifyReport> {
         // Pins the version's files until the end.
         let snapshot = self.snapshot();

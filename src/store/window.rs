@@ -1,4 +1,5 @@
-//! Short reads in key order, within one vnode or across all. Each source contributes its first row versions, and the newest of each key wins.
+//! Short reads in key order, within one vnode or across all. Each source contributes its first row
+//! versions, and the newest of each key wins.
 
 use crate::block::SortedBlock;
 use crate::filter;
@@ -228,7 +229,8 @@ impl Candidates<'_> {
         self.is_too_large |= other.is_too_large;
     }
 
-    /// Takes the newest visible version of each key in some rows, at most `wanted`. Returns how many more keys their source may contribute.
+    /// Takes the newest visible version of each key in some rows, at most `wanted`. Returns how
+    /// many more keys their source may contribute.
     fn search(
         &mut self,
         block: &Arc<SortedBlock>,

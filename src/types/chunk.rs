@@ -1,8 +1,9 @@
 //! A chunk: an Arrow `RecordBatch` plus a weight per row.
 //!
-//! Weight +n: the row was added n times; -n: it was removed n times. Never 0, never null. No weights = every row +1,
-//! the append-only fast path. Inside an epoch rows have no order: a chunk is a bag (a Z-set), so any split, merge or
-//! reordering of chunks between two barriers means the same.
+//! Weight +n: the row was added n times; -n: it was removed n times. Never 0, never null. No
+//! weights = every row +1, the append-only fast path. Inside an epoch rows have no order: a chunk
+//! is a bag (a Z-set), so any split, merge or reordering of chunks between two barriers means the
+//! same.
 
 use crate::{Error, Result};
 use arrow::array::{
@@ -189,7 +190,8 @@ impl Chunk {
     }
 }
 
-/// Bytes of memory that a batch's own rows take: a slice counts what it shows, not the buffers that it shares with others.
+/// Bytes of memory that a batch's own rows take: a slice counts what it shows, not the buffers that
+/// it shares with others.
 pub fn slice_bytes(batch: &RecordBatch) -> usize {
     batch.columns().iter().map(|column| column_bytes(column)).sum()
 }

@@ -6,9 +6,10 @@
 //! -2 2      "b c"
 //! +1 NULL   ""
 //! ```
-//! Columns are separated by blanks and aligned for the eye only. Without the column `w` every row counts +1. Texts that are empty, read `NULL`, or hold
-//! blanks, quotes or control characters stand in double quotes with backslash escapes. Types are the short names of
-//! [`crate::sql_types`], so types that share an SQL name (`Utf8` and `LargeUtf8`) read back as the usual one.
+//! Columns are separated by blanks and aligned for the eye only. Without the column `w` every row
+//! counts +1. Texts that are empty, read `NULL`, or hold blanks, quotes or control characters stand
+//! in double quotes with backslash escapes. Types are the short names of [`crate::sql_types`], so
+//! types that share an SQL name (`Utf8` and `LargeUtf8`) read back as the usual one.
 
 use crate::sql_types::{parse_name, short_name};
 use crate::value_parse::parse_column;
@@ -84,7 +85,8 @@ fn quoted(text: &str, separators: &str) -> String {
     out
 }
 
-/// A cell: its text, and where its first part in quotes ended, if it began with one (then `NULL` is a text).
+/// A cell: its text, and where its first part in quotes ended, if it began with one (then `NULL` is
+/// a text).
 #[derive(Debug, Default)]
 struct Cell {
     text: String,
@@ -95,7 +97,8 @@ fn malformed(line: usize, what: impl fmt::Display) -> Error {
     Error::user(crate::SqlState::INVALID_TEXT, format!("chunk text, line {line}: {what}"))
 }
 
-/// Splits a line at blanks outside quotes. A quote inside a word (`"my col":text`) starts a quoted part of it.
+/// Splits a line at blanks outside quotes. A quote inside a word (`"my col":text`) starts a quoted
+/// part of it.
 fn split_line(number: usize, line: &str) -> Result<Vec<Cell>> {
     let mut cells = Vec::new();
     let mut current: Option<Cell> = None;

@@ -118,7 +118,8 @@ impl ClientEncoding {
         }
     }
 
-    /// Converts the UTF-8 from `start` on, in place. After an error it is there with `?` for each character that the client lacks.
+    /// Converts the UTF-8 from `start` on, in place. After an error it is there with `?` for each
+    /// character that the client lacks.
     pub fn encode_from(self, out: &mut Vec<u8>, start: usize) -> Result<()> {
         if self.is_utf8() || out[start..].is_ascii() {
             return Ok(());

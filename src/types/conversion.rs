@@ -11,7 +11,8 @@ use arrow::array::{Array, ArrayRef, AsArray, StringArray};
 use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{DataType, Decimal128Type};
 
-/// Arrow's cast, and also between the types whose encoding Arrow does not know. A value that does not fit is an error.
+/// Arrow's cast, and also between the types whose encoding Arrow does not know. A value that does
+/// not fit is an error.
 pub fn cast(values: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
     match values.data_type() {
         from if from == to => Ok(values.clone()),
@@ -68,12 +69,14 @@ pub fn is_exported_as_text(of: &DataType) -> bool {
     is_json(of) || *of == TIMETZ || is_network(of) || is_scalar_struct(of)
 }
 
-/// A `numeric` as a decimal of Arrow or Parquet, which has one scale and no NaN. Other columns stay as they are.
+/// A `numeric` as a decimal of Arrow or Parquet, which has one scale and no NaN. Other columns stay
+/// as they are.
 pub fn exported_numbers(values: &ArrayRef) -> Result<ArrayRef> {
     let unfit = || {
         Error::user(
             SqlState::NUMERIC_OUT_OF_RANGE,
-            "this format has no numeric that is NaN, infinite, or longer than 38 digits before the point",
+            "this format has no numeric that is NaN, infinite, or longer than 38 digits before \
+             the point",
         )
         .with_hint("Cast the column to text or double precision.")
     };

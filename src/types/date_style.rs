@@ -1,4 +1,5 @@
-//! The setting `DateStyle`: how dates are printed, and in which order the fields of an ambiguous one are read.
+//! The setting `DateStyle`: how dates are printed, and in which order the fields of an ambiguous
+//! one are read.
 
 use crate::time_zone::Zone;
 use crate::value_text::{civil_from_days, put, write_clock};
@@ -66,7 +67,8 @@ impl DateStyle {
         }
     }
 
-    /// The style after SET, which keeps the part that it does not name. `None` for an unknown word or a conflict.
+    /// The style after SET, which keeps the part that it does not name. `None` for an unknown word
+    /// or a conflict.
     pub fn with(mut self, value: &str) -> Option<Self> {
         fn set<T: Copy + PartialEq>(part: &mut Option<T>, value: T) -> Option<()> {
             (*part.get_or_insert(value) == value).then_some(())

@@ -6,9 +6,11 @@ use std::fmt;
 /// Bits of an epoch that count within one millisecond.
 const SEQUENCE_BITS: u32 = 16;
 
-/// One tick of the logical clock: milliseconds since the Unix epoch in the upper 48 bits, a sequence number below.
+/// One tick of the logical clock: milliseconds since the Unix epoch in the upper 48 bits, a
+/// sequence number below.
 ///
-/// All domains draw from one increasing series, so epochs of different domains compare; 0 is "before everything".
+/// All domains draw from one increasing series, so epochs of different domains compare; 0 is
+/// "before everything".
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]

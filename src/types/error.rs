@@ -1,7 +1,8 @@
-//! The one error type that crosses crate borders: what went wrong for the user, and what the caller should do.
+//! The one error type that crosses crate borders: what went wrong for the user, and what the caller
+//! should do.
 //!
-//! Wording follows Postgres: a primary message without a full stop, a detail that gives facts, a hint that gives advice.
-//! Errors are logged once, where they are handled.
+//! Wording follows Postgres: a primary message without a full stop, a detail that gives facts, a
+//! hint that gives advice. Errors are logged once, where they are handled.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::any::Any;
@@ -100,7 +101,8 @@ struct ErrorInner {
     object: Option<Box<ErrorObject>>,
 }
 
-/// What a constraint violation is about. Only the frontend that found it knows: it is not serialized.
+/// What a constraint violation is about. Only the frontend that found it knows: it is not
+/// serialized.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct ErrorObject {
@@ -139,7 +141,8 @@ impl Error {
         Self::new(ErrorKind::Internal, SqlState::INTERNAL_ERROR, message)
     }
 
-    /// Converts a caught panic: an `Error` that was thrown through infallible code is returned, anything else is an internal error.
+    /// Converts a caught panic: an `Error` that was thrown through infallible code is returned,
+    /// anything else is an internal error.
     pub fn from_panic(panic: Box<dyn Any + Send>) -> Self {
         let panic = match panic.downcast::<Error>() {
             Ok(thrown) => return *thrown,

@@ -14,7 +14,8 @@ pub fn quote_ident(name: &str) -> Cow<'_, str> {
     }
 }
 
-/// Keywords that need quotes as identifiers: PostgreSQL's reserved ones, and those allowed only as function or column names.
+/// Keywords that need quotes as identifiers: PostgreSQL's reserved ones, and those allowed only as
+/// function or column names.
 const KEYWORDS: [&str; 151] = [
     "all",
     "analyse",

@@ -1,9 +1,11 @@
-//! Memcomparable keys: bytes whose order is the SQL order of the key columns. docs/FORMAT.md gives them byte by byte.
+//! Memcomparable keys: bytes whose order is the SQL order of the key columns. docs/FORMAT.md gives
+//! them byte by byte.
 //!
-//! This is the only hand-made encoding of row data. It is on disk: a change needs a new format version.
-//! Encoding is column by column into one contiguous buffer (sizes first, then typed loops), so it allocates nothing per row.
-//! Two properties that readers rely on: the bytes of the first k columns are a prefix of the whole key, and no key of k columns
-//! is a proper prefix of another key of the same k columns, so an equality on a key prefix is one byte range.
+//! This is the only hand-made encoding of row data. It is on disk: a change needs a new format
+//! version. Encoding is column by column into one contiguous buffer (sizes first, then typed
+//! loops), so it allocates nothing per row. Two properties that readers rely on: the bytes of the
+//! first k columns are a prefix of the whole key, and no key of k columns is a proper prefix of
+//! another key of the same k columns, so an equality on a key prefix is one byte range.
 
 mod canonical;
 mod decode;
@@ -42,7 +44,8 @@ pub struct KeyField {
 }
 
 impl KeyField {
-    /// Ascending, NULLS LAST: Postgres' default, and the order of every key that the user did not order.
+    /// Ascending, NULLS LAST: Postgres' default, and the order of every key that the user did not
+    /// order.
     pub fn ascending(data_type: DataType) -> Self {
         KeyField { data_type, descending: false, nulls_first: false, is_canonical: false }
     }
@@ -57,14 +60,16 @@ impl KeyField {
     }
 }
 
-/// Encodes and decodes key columns. Encoding with a codec of the first k fields gives a byte prefix of the whole key.
+/// Encodes and decodes key columns. Encoding with a codec of the first k fields gives a byte prefix
+/// of the whole key.
 #[derive(Clone, Debug)]
 pub struct KeyCodec {
     fields: Vec<KeyField>,
 }
 
 impl KeyCodec {
-    /// A codec for the given fields; refuses types that have no key form (maps, unions, dictionaries, ...) by name.
+    /// A codec for the given fields; refuses types that have no key form (maps, unions,
+    /// dictionaries, ...) by name.
     pub fn new(fields: Vec<KeyField>) -> Result<Self> {
         for field in &fields {
             if !is_supported(&field.data_type) {
@@ -79,15 +84,16 @@ impl KeyCodec {
         &self.fields
     }
 
-    /// One key per row. `columns` are the first `columns.len()` key columns (a prefix is allowed), all of length `rows`.
-    /// String and binary columns may come in any of Arrow's layouts.
+    /// One key per row. `columns` are the first `columns.len()` key columns (a prefix is allowed),
+    /// all of length `rows`. String and binary columns may come in any of Arrow's layouts.
     pub fn encode(&self, columns: &[ArrayRef], rows: usize) -> Result<BinaryArray> {
         self.check(columns, rows)?;
         encode::encode(&self.stored(columns)?, &self.orders(), rows)
     }
 
-    /// The key columns back from keys, with the declared types. Malformed bytes are an error of kind `Corruption`, never a panic.
-    /// Values come back in canonical form: -0 as 0, every NaN as one.
+    /// The key columns back from keys, with the declared types. Malformed bytes are an error of
+    /// kind `Corruption`, never a panic. Values come back in canonical form: -0 as 0, every NaN as
+    /// one.
     pub fn decode(&self, keys: &BinaryArray) -> Result<Vec<ArrayRef>> {
         self.decode_after(keys, 0)
     }
@@ -174,7 +180,8 @@ pub(crate) fn without_vectors(columns: &[ArrayRef]) -> Result<Cow<'_, [ArrayRef]
         .collect()
 }
 
-/// The smallest byte string that is larger than every string that starts with `prefix`; `None` if there is none.
+/// The smallest byte string that is larger than every string that starts with `prefix`; `None` if
+/// there is none.
 pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|b| *b != 0xFF)?;
     let mut end = prefix[..=last].to_vec();
@@ -241,7 +248,8 @@ fn is_compatible(declared: &DataType, actual: &DataType) -> bool {
     }
 }
 
-/// The byte positions in which values of one width differ. There is at least one value, and it is not empty.
+/// The byte positions in which values of one width differ. There is at least one value, and it is
+/// not empty.
 pub fn varying_bytes(values: &[u8], width: usize) -> Vec<usize> {
     if let (words @ [first, ..], 8) = (values.as_chunks::<8>().0, width) {
         let differences = words

@@ -1,9 +1,10 @@
 //! The base types: chunks, epochs, IDs, virtual nodes, key encoding and errors.
 //!
-//! Reading order: [`chunk`] (the unit of data) and its text form [`chunk_text`], [`epoch`] (the unit of time),
-//! [`ids`], [`vnode`] (the unit of ownership), [`key`] (order-preserving bytes on disk), [`sql_types`] (names and numbers of types),
-//! [`numeric`], [`json`], [`range`], [`text_search`], [`timetz`], [`vector`], [`value_text`], [`value_parse`] and
-//! [`time_parse`] (Postgres' text form of values), [`error`].
+//! Reading order: [`chunk`] (the unit of data) and its text form [`chunk_text`], [`epoch`] (the
+//! unit of time), [`ids`], [`vnode`] (the unit of ownership), [`key`] (order-preserving bytes on
+//! disk), [`sql_types`] (names and numbers of types), [`numeric`], [`json`], [`range`],
+//! [`text_search`], [`timetz`], [`vector`], [`value_text`], [`value_parse`] and [`time_parse`]
+//! (Postgres' text form of values), [`error`].
 //! This crate does no I/O, reads no clock and starts no task.
 
 pub mod chunk;

@@ -1,4 +1,5 @@
-//! `MAP(key, value)`: a list of pairs that is sorted by its unique, non-null keys. The names of the two fields tell it from an array.
+//! `MAP(key, value)`: a list of pairs that is sorted by its unique, non-null keys. The names of the
+//! two fields tell it from an array.
 
 use crate::value_text::TextColumn;
 use crate::{Error, Result, SqlState};
@@ -67,7 +68,8 @@ pub fn sorted(maps: &ListArray, last_wins: bool) -> Result<ArrayRef> {
     )?))
 }
 
-/// `{a:1,b:2}` with a comma for the first colon of each pair, so that it reads as an array of alternating keys and values.
+/// `{a:1,b:2}` with a comma for the first colon of each pair, so that it reads as an array of
+/// alternating keys and values.
 pub(crate) fn alternating(text: &str) -> Option<String> {
     let (mut depth, mut is_quoted, mut is_escaped, mut in_key) = (0i64, false, false, true);
     let replaced = text.chars().map(|c| {

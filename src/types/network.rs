@@ -1,7 +1,7 @@
 //! `inet` and `cidr`: an IPv4 or IPv6 address with a prefix length.
 //!
-//! A `cidr` is stored as the family (4 or 6), the network in 16 bytes, and the prefix length. An `inet` appends the address in
-//! 16 bytes. These bytes sort in PostgreSQL's order.
+//! A `cidr` is stored as the family (4 or 6), the network in 16 bytes, and the prefix length. An
+//! `inet` appends the address in 16 bytes. These bytes sort in PostgreSQL's order.
 
 use crate::value_parse::invalid;
 use crate::{Error, Result, SqlState};

@@ -1,6 +1,7 @@
 //! The built-in range types. A range is a struct whose fields sort in PostgreSQL's order of ranges.
 //!
-//! Values are normalized: an empty range has no bounds, a missing bound is exclusive, and a discrete range has the form `[a,b)`.
+//! Values are normalized: an empty range has no bounds, a missing bound is exclusive, and a
+//! discrete range has the form `[a,b)`.
 
 use crate::key::{KeyCodec, KeyField};
 use crate::sql_types::{NUMERIC, sql_name};
@@ -72,7 +73,8 @@ pub fn shape(ranges: &StructArray, row: usize) -> Option<RangeShape> {
         .then(|| if is_empty { RangeShape::Empty } else { RangeShape::Bounds([!flag(2), flag(4)]) })
 }
 
-/// The first byte of PostgreSQL's binary form. From its lowest bit: empty, each bound inclusive, each bound missing.
+/// The first byte of PostgreSQL's binary form. From its lowest bit: empty, each bound inclusive,
+/// each bound missing.
 pub fn wire_flags(ranges: &StructArray, row: usize) -> u8 {
     let Some(RangeShape::Bounds(includes)) = shape(ranges, row) else { return 1 };
     includes

@@ -1,4 +1,5 @@
-//! The text forms that `DateStyle`, `IntervalStyle`, `bytea_output` and `extra_float_digits` choose. The default ones are in [`crate::value_text`].
+//! The text forms that `DateStyle`, `IntervalStyle`, `bytea_output` and `extra_float_digits`
+//! choose. The default ones are in [`crate::value_text`].
 
 use crate::date_style::DateStyle;
 use crate::value_text::{IntColumn, TextColumn, put, write_float};

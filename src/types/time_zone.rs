@@ -1,6 +1,7 @@
 //! Time zones: IANA names, abbreviations and POSIX offsets.
 //!
-//! Stored `timestamptz` columns are labelled UTC. A column labelled with another zone holds the same instants, and is parsed and printed in that zone.
+//! Stored `timestamptz` columns are labelled UTC. A column labelled with another zone holds the
+//! same instants, and is parsed and printed in that zone.
 
 use crate::{Error, Result, SqlState};
 use arrow::datatypes::{DataType, Field, FieldRef};
@@ -110,7 +111,8 @@ pub fn offset_text(seconds: i32) -> String {
     }
 }
 
-/// The canonical spelling of a value of the `timezone` setting. A bare number is hours east of Greenwich.
+/// The canonical spelling of a value of the `timezone` setting. A bare number is hours east of
+/// Greenwich.
 pub fn setting(value: &str) -> Option<String> {
     if let Some(hours) = value.parse::<f64>().ok().filter(|hours| hours.abs() < 168.0) {
         let east = (hours * 3600.0).round() as i32;
@@ -153,7 +155,8 @@ impl Zone {
     /// Coordinated Universal Time.
     pub const UTC: Zone = Zone::Fixed(0);
 
-    /// Looks a zone up as AT TIME ZONE does. A leading colon selects the IANA database, as in POSIX.
+    /// Looks a zone up as AT TIME ZONE does. A leading colon selects the IANA database, as in
+    /// POSIX.
     pub fn named(name: &str) -> Result<Zone> {
         if name == "UTC" {
             return Ok(Zone::UTC);
@@ -197,7 +200,8 @@ impl Zone {
         shifted(instant, self.offset_at(instant))
     }
 
-    /// The instant of a wall-clock time. A repeated time is the later one; a skipped time has the offset from before the gap.
+    /// The instant of a wall-clock time. A repeated time is the later one; a skipped time has the
+    /// offset from before the gap.
     pub fn to_instant(self, local: i64) -> i64 {
         let (Zone::Named(zone), Some(time)) = (self, calendar_time(local)) else {
             return shifted(local, -self.offset_at(local));
@@ -212,7 +216,8 @@ impl Zone {
     }
 }
 
-/// The date and time by which a zone's rules are looked up. chrono ends in the year 262142, before timestamps do, and the calendar repeats every 400 years.
+/// The date and time by which a zone's rules are looked up. chrono ends in the year 262142, before
+/// timestamps do, and the calendar repeats every 400 years.
 fn calendar_time(micros: i64) -> Option<DateTime<Utc>> {
     const FORTY_MILLENNIA: i64 = 100 * 146_097 * 86_400 * SECOND;
     let is_late = micros > 6 * FORTY_MILLENNIA && micros < i64::MAX;

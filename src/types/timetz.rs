@@ -1,4 +1,5 @@
-//! `timetz`: a time of day with an offset from UTC. Its stored bytes sort in PostgreSQL's order: by the time in UTC, then from east to west.
+//! `timetz`: a time of day with an offset from UTC. Its stored bytes sort in PostgreSQL's order: by
+//! the time in UTC, then from east to west.
 
 use crate::Result;
 use crate::time_zone::offset_text;

@@ -1,6 +1,8 @@
-//! Text to values, with Postgres' syntax and errors: parameters in text format, chunk tables, casts.
+//! Text to values, with Postgres' syntax and errors: parameters in text format, chunk tables,
+//! casts.
 //!
-//! The inverse of [`crate::value_text`], and wider: what Postgres reads and people write is read too (`yes`, `1e3`, `2013-1-31 5pm` is not).
+//! The inverse of [`crate::value_text`], and wider: what Postgres reads and people write is read
+//! too (`yes`, `1e3`, `2013-1-31 5pm` is not).
 
 use crate::map;
 use crate::network::{self, InetValue};
@@ -275,12 +277,16 @@ pub fn parse_decimal256(text: &str, precision: u8, scale: i8) -> Result<i256> {
 
 /// Rounds half away from zero to the scale, as Postgres does.
 fn parse_decimal<T: Mantissa>(text: &str, precision: u8, scale: i8) -> Result<T> {
-    let wrong = || {
-        match is_not_finite(text) {
-        true => Error::user(SqlState::NUMERIC_OUT_OF_RANGE, format!("a fixed-point number cannot be {}", text.trim()))
-            .with_hint("If the column is from an earlier release, convert it with ALTER COLUMN ... TYPE numeric."),
+    let wrong = || match is_not_finite(text) {
+        true => Error::user(
+            SqlState::NUMERIC_OUT_OF_RANGE,
+            format!("a fixed-point number cannot be {}", text.trim()),
+        )
+        .with_hint(
+            "If the column is from an earlier release, convert it with ALTER COLUMN ... TYPE \
+             numeric.",
+        ),
         false => invalid(&sql_types::NUMERIC, text),
-    }
     };
     let overflow = || numeric::field_overflow(precision.into(), scale.into(), false);
     let trimmed = text.trim();
@@ -489,8 +495,8 @@ fn is_blank(c: char) -> bool {
     c.is_ascii_whitespace() || c == '\x0b'
 }
 
-/// Splits at commas outside quotes and brackets. In a list (`null_word`) NULL is the word and nothing at all is no element; in a record an empty
-/// place is NULL.
+/// Splits at commas outside quotes and brackets. In a list (`null_word`) NULL is the word and
+/// nothing at all is no element; in a record an empty place is NULL.
 fn split_elements(
     text: &str,
     open: char,

@@ -1,7 +1,8 @@
-//! The text form of values as Postgres prints it: the wire's text format, casts to text, CSV, chunk tables.
+//! The text form of values as Postgres prints it: the wire's text format, casts to text, CSV, chunk
+//! tables.
 //!
-//! [`TextColumn`] resolves a column's type once; each value is then appended without allocating. [`crate::value_parse`] reads the
-//! text back.
+//! [`TextColumn`] resolves a column's type once; each value is then appended without allocating.
+//! [`crate::value_parse`] reads the text back.
 
 use crate::network::{CIDR_BYTES, INET_BYTES, InetValue};
 use crate::numeric::{DECIMAL_NAN, LEGACY_NUMERIC, NumericReader};
@@ -377,7 +378,8 @@ pub(crate) fn put(out: &mut Vec<u8>, arguments: std::fmt::Arguments<'_>) {
     out.write_fmt(arguments).expect("writing to a vector cannot fail");
 }
 
-/// `scientific` holds the shortest digits (`1.25e-7`); exponents from -4 up to `plain_digits` are written in full, as Postgres does.
+/// `scientific` holds the shortest digits (`1.25e-7`); exponents from -4 up to `plain_digits` are
+/// written in full, as Postgres does.
 pub(crate) fn write_float(value: f64, scientific: &str, plain_digits: i32, out: &mut Vec<u8>) {
     if !value.is_finite() {
         let text: &[u8] = if value.is_nan() {
@@ -468,7 +470,8 @@ fn write_scaled(digits: &str, scale: i8, out: &mut Vec<u8>) {
     }
 }
 
-/// Year, month and day of a day number (Hinnant's `civil_from_days`), for any number of 64 bits that a timestamp can hold.
+/// Year, month and day of a day number (Hinnant's `civil_from_days`), for any number of 64 bits
+/// that a timestamp can hold.
 pub fn civil_from_days(days: i64) -> (i64, u32, u32) {
     let days = days + 719_468;
     let era = days.div_euclid(146_097);
@@ -640,7 +643,8 @@ fn write_struct(array: &StructArray, fields: &[TextColumn<'_>], row: usize, out:
     out.push(b')');
 }
 
-/// Puts the text from `start` into double quotes; `escape` goes before quotes (a backslash is always doubled).
+/// Puts the text from `start` into double quotes; `escape` goes before quotes (a backslash is
+/// always doubled).
 pub(crate) fn quote(out: &mut Vec<u8>, start: usize, escape: u8) {
     let text = out.split_off(start);
     out.push(b'"');

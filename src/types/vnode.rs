@@ -1,9 +1,9 @@
 //! Virtual nodes: the hash buckets that own rows, place state and move on rescaling.
 //!
-//! `vnode = xxh3_64(memcomparable bytes of the distribution columns) mod 256`. The bytes are those of [`crate::key`]
-//! with ascending order and NULLS LAST, after the value was made canonical (-0 = 0, one NaN, numeric without trailing
-//! zeros), so equal SQL values land on one vnode on every node and in every version. Rows without a distribution
-//! key (singletons) live on vnode 0.
+//! `vnode = xxh3_64(memcomparable bytes of the distribution columns) mod 256`. The bytes are those
+//! of [`crate::key`] with ascending order and NULLS LAST, after the value was made canonical (-0 =
+//! 0, one NaN, numeric without trailing zeros), so equal SQL values land on one vnode on every node
+//! and in every version. Rows without a distribution key (singletons) live on vnode 0.
 
 use crate::{Error, Result, key};
 use arrow::array::{Array, ArrayRef, AsArray, StringArray};
@@ -16,7 +16,8 @@ pub const VNODE_COUNT: usize = 256;
 /// A virtual node, `0..VNODE_COUNT`.
 pub type VNode = u16;
 
-/// The vnode of each row of the given distribution columns (all of one length). No columns: all rows are on vnode 0.
+/// The vnode of each row of the given distribution columns (all of one length). No columns: all
+/// rows are on vnode 0.
 pub fn of_columns(columns: &[ArrayRef], rows: usize) -> Result<Vec<VNode>> {
     if columns.iter().any(|c| c.len() != rows) {
         return Err(Error::internal("distribution columns differ in length"));
@@ -123,7 +124,8 @@ mod tests {
         }
     }
 
-    /// Values that must never change: they decide where rows are on disk. Computed with another implementation of xxh3.
+    /// Values that must never change: they decide where rows are on disk. Computed with another
+    /// implementation of xxh3.
     #[test]
     fn golden_vnodes() {
         let ints: ArrayRef = Arc::new(Int64Array::from(vec![0, 1, -1, 42, i64::MAX]));

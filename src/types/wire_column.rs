@@ -1,4 +1,5 @@
-//! What RowDescription says of a column beyond its Arrow type. It travels in the metadata of the result's field.
+//! What RowDescription says of a column beyond its Arrow type. It travels in the metadata of the
+//! result's field.
 
 use crate::SqlType;
 use arrow::datatypes::Field;

@@ -1,7 +1,8 @@
-//! Runs user-defined functions that are not SQL: `javascript` on a thread, `python` in a worker process, and `flight` on a server.
+//! Runs user-defined functions that are not SQL: `javascript` on a thread, `python` in a worker
+//! process, and `flight` on a server.
 //!
-//! [`call`] is the entry point. It takes a `runtime` from the `pool`, and isolates the rows that fail. `wire` has the types that other
-//! programs see.
+//! [`call`] is the entry point. It takes a `runtime` from the `pool`, and isolates the rows that
+//! fail. `wire` has the types that other programs see.
 
 mod flight;
 mod javascript;
@@ -27,12 +28,14 @@ use std::sync::Arc;
 /// Arrow's offsets have 32 bits.
 const MAX_RESULT_BYTES: usize = 1 << 30;
 
-/// Loads a function, which reports its syntax errors. A server must have it with the declared types.
+/// Loads a function, which reports its syntax errors. A server must have it with the declared
+/// types.
 pub async fn check(routine: &Arc<Routine>) -> Result<()> {
     RuntimeLease::fresh(routine, &Arc::default()).await.map(RuntimeLease::release)
 }
 
-/// Calls a function for each row. `Err` is no row's fault, unless the policy is to fail with the first row that does.
+/// Calls a function for each row. `Err` is no row's fault, unless the policy is to fail with the
+/// first row that does.
 pub fn call(
     routine: Arc<Routine>,
     arguments: Vec<ArrayRef>,

@@ -68,7 +68,8 @@ pub(crate) struct Batch<'a> {
 
 /// How a request has ended.
 pub(crate) enum BatchOutcome {
-    /// The results of the first rows, at least one. `is_stopped`: the last of them exceeded a limit.
+    /// The results of the first rows, at least one. `is_stopped`: the last of them exceeded a
+    /// limit.
     Rows { results: CallResults, is_stopped: bool },
     /// Some row has failed.
     Thrown(Error),

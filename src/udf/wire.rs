@@ -1,4 +1,5 @@
-//! The Arrow types that functions see. They are those of RisingWave's `arrow-udf`: what Arrow has no type for travels as text.
+//! The Arrow types that functions see. They are those of RisingWave's `arrow-udf`: what Arrow has
+//! no type for travels as text.
 
 use crate::runtime::failure;
 use arrow::array::{
@@ -57,7 +58,8 @@ pub(crate) fn field(name: &str, of: &DataType) -> Field {
     }
 }
 
-/// The name of a table function's only column, unless its values are objects themselves. A row may then be such a value, or an object.
+/// The name of a table function's only column, unless its values are objects themselves. A row may
+/// then be such a value, or an object.
 pub(crate) fn scalar_column(routine: &Routine) -> Option<&str> {
     let FunctionReturns::Rows(columns) = &routine.function.returns else { return None };
     let [(name, of)] = &columns[..] else { return None };

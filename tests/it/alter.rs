@@ -46,7 +46,14 @@ async fn columns_are_added_and_dropped() {
         run(&client, &format!("INSERT INTO {name} (id, b) VALUES (6, 6)")).await;
         run(&client, &format!("INSERT INTO {name} VALUES (7, 'a7', 7, 7, 'd7')")).await;
         assert_eq!(
-            value(&client, &format!("SELECT string_agg(id || ':' || c || ':' || coalesce(d, '-'), ' ' ORDER BY id) FROM {name}")).await,
+            value(
+                &client,
+                &format!(
+                    "SELECT string_agg(id || ':' || c || ':' || coalesce(d, '-'), ' ' ORDER BY \
+                     id) FROM {name}"
+                )
+            )
+            .await,
             "1:1.50:- 2:1.50:- 3:1.50:- 4:1.50:- 5:1.50:- 6:1.50:- 7:7.00:d7"
         );
         assert_eq!(
@@ -102,7 +109,10 @@ async fn columns_are_added_and_dropped() {
 
         run(
             &client,
-            &format!("CREATE MATERIALIZED VIEW m_{name} AS SELECT b % 2 AS odd, sum(c) AS c, count(a) AS n FROM {name} GROUP BY 1"),
+            &format!(
+                "CREATE MATERIALIZED VIEW m_{name} AS SELECT b % 2 AS odd, sum(c) AS c, count(a) \
+                 AS n FROM {name} GROUP BY 1"
+            ),
         )
         .await;
         run(&client, &format!("ALTER TABLE {name} ADD spare int; ALTER TABLE {name} DROP spare"))
@@ -127,8 +137,12 @@ async fn columns_are_added_and_dropped() {
         assert_eq!(refused(&client, &format!("ALTER TABLE {name} DROP COLUMN b")).await.0, "2BP01");
     }
 
-    run(&client, "CREATE TABLE \"Mixed\" (\"Id\" int PRIMARY KEY, x int); ALTER TABLE \"Mixed\" DROP x; INSERT INTO \"Mixed\" VALUES (1)")
-        .await;
+    run(
+        &client,
+        "CREATE TABLE \"Mixed\" (\"Id\" int PRIMARY KEY, x int); ALTER TABLE \"Mixed\" DROP x; \
+         INSERT INTO \"Mixed\" VALUES (1)",
+    )
+    .await;
     assert_eq!(
         rows(&client, "SELECT m.\"Id\", count(*) FROM \"Mixed\" m GROUP BY 1").await,
         [["1", "1"]]
@@ -138,7 +152,12 @@ async fn columns_are_added_and_dropped() {
     assert_eq!(refused(&client, "ALTER TABLE keyed ADD x int NOT NULL").await.0, "23502");
     assert_eq!(refused(&client, "SELECT x FROM keyed").await.0, "42703");
     assert_eq!(refused(&client, "ALTER TABLE keyed ALTER a SET NOT NULL").await.0, "23502");
-    run(&client, "UPDATE keyed SET a = 0 WHERE a IS NULL; ALTER TABLE keyed ALTER a SET NOT NULL, ALTER a SET DEFAULT 5").await;
+    run(
+        &client,
+        "UPDATE keyed SET a = 0 WHERE a IS NULL; ALTER TABLE keyed ALTER a SET NOT NULL, ALTER a \
+         SET DEFAULT 5",
+    )
+    .await;
     assert_eq!(refused(&client, "UPDATE keyed SET a = NULL").await.0, "23502");
     assert_eq!(value(&client, "INSERT INTO keyed (id, b) VALUES (10, 1) RETURNING a").await, "5");
     run(&client, "ALTER TABLE keyed ALTER a DROP NOT NULL, ALTER a DROP DEFAULT").await;
@@ -146,7 +165,12 @@ async fn columns_are_added_and_dropped() {
         value(&client, "INSERT INTO keyed (id, b) VALUES (11, 1) RETURNING a").await,
         "NULL"
     );
-    run(&client, "CREATE TABLE short (t varchar(2)); ALTER TABLE short ALTER t TYPE varchar(4); INSERT INTO short VALUES ('1234')").await;
+    run(
+        &client,
+        "CREATE TABLE short (t varchar(2)); ALTER TABLE short ALTER t TYPE varchar(4); INSERT \
+         INTO short VALUES ('1234')",
+    )
+    .await;
     for (statement, code) in [
         ("ALTER TABLE keyed ADD a int", "42701"),
         ("ALTER TABLE keyed ADD _row_id int", "42P16"),

@@ -31,7 +31,8 @@ const ask = (what, url, options) => fetch(url, options).then(r => what + r.statu
 })();
 </script>"#;
 
-/// Simulates DNS rebinding: serves `/page` and proxies everything else to the server. Returns its port.
+/// Simulates DNS rebinding: serves `/page` and proxies everything else to the server. Returns its
+/// port.
 async fn start_site(server: String) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let port = listener.local_addr().expect("an address").port();
@@ -44,7 +45,8 @@ async fn start_site(server: String) -> u16 {
                 if start.starts_with(b"GET /page") {
                     let page = PAGE.replace("SERVER", &server);
                     let head = format!(
-                        "HTTP/1.1 200 OK\r\nContent-Type: text/html\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
+                        "HTTP/1.1 200 OK\r\nContent-Type: text/html\r\nContent-Length: \
+                         {}\r\nConnection: close\r\n\r\n",
                         page.len()
                     );
                     let _ = browser.write_all((head + &page).as_bytes()).await;

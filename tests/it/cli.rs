@@ -109,7 +109,8 @@ fn version_and_completions() {
         format!("eddyline {} ({})", env!("CARGO_PKG_VERSION"), env!("BUILD_COMMIT"))
     );
     let script = text(&["completions", "bash"])
-        + "COMP_WORDS=(eddyline ctl tr); COMP_CWORD=2; _eddyline eddyline tr ctl; echo \"${COMPREPLY[@]}\"";
+        + "COMP_WORDS=(eddyline ctl tr); COMP_CWORD=2; _eddyline eddyline tr ctl; echo \
+           \"${COMPREPLY[@]}\"";
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(&file, script).expect("written");
     let completed =
@@ -215,7 +216,8 @@ async fn the_shell_runs_meta_commands() {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         (output.status.success(), text(&output.stdout), text(&output.stderr))
     };
-    let typed = "CREATE TABLE orders (id INT PRIMARY KEY, note TEXT);\n\\dt\nSELECT 1 AS\n\\d orders\none;\n\\timing\nSELECT 2;\n\\q\nnever;\n";
+    let typed = "CREATE TABLE orders (id INT PRIMARY KEY, note TEXT);\n\\dt\nSELECT 1 AS\n\\d \
+                 orders\none;\n\\timing\nSELECT 2;\n\\q\nnever;\n";
     let (is_well, shown, errors) = told(&["sql"], typed);
     assert!(is_well && errors.is_empty(), "{errors}");
     for part in

@@ -1,4 +1,5 @@
-//! Clusters under node loss, leader changes, shard migration and restores, and row locks across frontends.
+//! Clusters under node loss, leader changes, shard migration and restores, and row locks across
+//! frontends.
 
 use crate::harness::cluster::{NodeProcess, TestCluster, connect};
 use crate::harness::{rows, run, run_with_retries, until, value};
@@ -19,7 +20,12 @@ async fn tables_and_views_live_on_several_nodes_and_survive_the_loss_of_some() {
 
     run(&a, "CREATE TABLE t (k BIGINT PRIMARY KEY, v BIGINT)").await;
     // The other frontend may hear of the table a moment later.
-    run(&b, "CREATE MATERIALIZED VIEW sums AS SELECT v % 10 AS g, count(*) AS n, sum(k) AS s FROM t GROUP BY v % 10").await;
+    run(
+        &b,
+        "CREATE MATERIALIZED VIEW sums AS SELECT v % 10 AS g, count(*) AS n, sum(k) AS s FROM t \
+         GROUP BY v % 10",
+    )
+    .await;
     run(&a, "INSERT INTO t SELECT x, x * 7 FROM generate_series(1, 5000) x").await;
     let expected =
         "SELECT v % 10 AS g, count(*) AS n, sum(k) AS s FROM t GROUP BY v % 10 ORDER BY 1";
@@ -108,7 +114,12 @@ async fn sessions_on_several_frontends_change_the_same_rows_one_after_the_other(
                 if number < 4 {
                     run(&client, "UPDATE c SET n = n + 1 WHERE k = 1").await;
                 } else {
-                    run(&client, "BEGIN; SELECT n FROM c WHERE k = 2 FOR UPDATE; UPDATE c SET n = n + 1 WHERE k = 2; COMMIT").await;
+                    run(
+                        &client,
+                        "BEGIN; SELECT n FROM c WHERE k = 2 FOR UPDATE; UPDATE c SET n = n + 1 \
+                         WHERE k = 2; COMMIT",
+                    )
+                    .await;
                 }
             }
         }));
@@ -151,7 +162,12 @@ async fn shards_move_without_a_failed_statement_and_a_new_cluster_goes_on_from_a
         let frontend = cluster.start("frontend", "frontend");
         a = connect(&frontend).await;
         run(&a, "CREATE TABLE t (k BIGINT PRIMARY KEY, v BIGINT)").await;
-        run(&a, "CREATE MATERIALIZED VIEW sums AS SELECT v % 10 AS g, count(*) AS n, sum(k) AS s FROM t GROUP BY v % 10").await;
+        run(
+            &a,
+            "CREATE MATERIALIZED VIEW sums AS SELECT v % 10 AS g, count(*) AS n, sum(k) AS s FROM \
+             t GROUP BY v % 10",
+        )
+        .await;
 
         // A second node joins, then the first is drained. Every statement succeeds meanwhile.
         let writer = connect(&frontend).await;

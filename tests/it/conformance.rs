@@ -1,8 +1,10 @@
-//! Statements for the constructs of PostgreSQL's manual, with the answers of PostgreSQL 15 (`tests/conformance/*.cases`).
+//! Statements for the constructs of PostgreSQL's manual, with the answers of PostgreSQL 15
+//! (`tests/conformance/*.cases`).
 //!
-//! A case is a line of statements, then its answer on an indented line. A further indented line marks a known gap: `refused`,
-//! `refused in a view`, or `differs: reason`. A mark that no longer holds fails the test too. Each case is rolled back.
-//! With `EDDYLINE_POSTGRES` and `BLESS=1` the answers are recorded anew. `EDDYLINE_CASES` names one file to run instead of all.
+//! A case is a line of statements, then its answer on an indented line. A further indented line
+//! marks a known gap: `refused`, `refused in a view`, or `differs: reason`. A mark that no longer
+//! holds fails the test too. Each case is rolled back. With `EDDYLINE_POSTGRES` and `BLESS=1` the
+//! answers are recorded anew. `EDDYLINE_CASES` names one file to run instead of all.
 
 use crate::harness::postgres::PostgresServer;
 use crate::harness::{TestServer, error_text, run, sized};
@@ -79,7 +81,8 @@ fn is_ordered(sql: &str) -> bool {
         .any(|(at, _)| sql[..at].matches('(').count() == sql[..at].matches(')').count())
 }
 
-/// Floats are compared to 12 digits. `numeric` is compared by value: a case that is about its scale casts it to text.
+/// Floats are compared to 12 digits. `numeric` is compared by value: a case that is about its scale
+/// casts it to text.
 fn cell(text: Option<&str>, of: &str) -> String {
     match (text, of) {
         (None, _) => "NULL".into(),
@@ -235,10 +238,12 @@ async fn parameters_give_the_answers_of_constants() {
     for sql in [
         "INSERT INTO dept (id, name) VALUES ($1 + 10, $2), ($1 + 20, $2) RETURNING id, name",
         "SELECT * FROM (VALUES ($1, $2), (5, 'b')) a, (VALUES (1), ($1)) b",
-        "SELECT ((SELECT $1) INTERSECT SELECT 3), (SELECT CASE WHEN true THEN $2 END FROM dept WHERE id < 0)",
+        "SELECT ((SELECT $1) INTERSECT SELECT 3), (SELECT CASE WHEN true THEN $2 END FROM dept \
+         WHERE id < 0)",
         "SELECT round(1234.567, -$1), concat(coalesce(code, $2)) FROM dept",
         "SELECT $2 AS k, count(*) + $1 FROM emp GROUP BY ROLLUP (k)",
-        "WITH RECURSIVE t AS (SELECT oid, $1 AS n FROM pg_type WHERE typname = 'int4' UNION ALL SELECT oid, n - 1 FROM t WHERE n > 0) SELECT n, $2 FROM t",
+        "WITH RECURSIVE t AS (SELECT oid, $1 AS n FROM pg_type WHERE typname = 'int4' UNION ALL \
+         SELECT oid, n - 1 FROM t WHERE n > 0) SELECT n, $2 FROM t",
     ] {
         let run_as = async |text: &str| {
             run(&client, "BEGIN").await;
@@ -287,7 +292,8 @@ async fn no_optimizer_rule_changes_an_answer() {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
-/// Each view is compared with its query after the backfill, and after inserts, updates and deletes. With a PostgreSQL at hand, that runs the query.
+/// Each view is compared with its query after the backfill, and after inserts, updates and deletes.
+/// With a PostgreSQL at hand, that runs the query.
 #[tokio::test]
 async fn views_equal_their_queries_under_changes() {
     let all = planned_cases(sized(4, 1, 1));

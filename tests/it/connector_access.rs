@@ -1,4 +1,5 @@
-//! Connectors are authorized each time they open, show no credentials, and warn of options without effect.
+//! Connectors are authorized each time they open, show no credentials, and warn of options without
+//! effect.
 //!
 //! Every address here is that of a mock which the test has started.
 
@@ -18,8 +19,9 @@ use std::time::{Duration, Instant};
 use tokio_postgres::{AsyncMessage, Client, NoTls};
 
 const MARKER: &str = "Hush5f1c";
-const USER: &str = "CREATE USER u; CREATE SCHEMA AUTHORIZATION u; GRANT CREATE ON DATABASE dev TO u; \
-                    CREATE TABLE t (id int PRIMARY KEY, body text); INSERT INTO t VALUES (1, 'a'); GRANT SELECT ON t TO u";
+const USER: &str = "CREATE USER u; CREATE SCHEMA AUTHORIZATION u; GRANT CREATE ON DATABASE dev TO \
+                    u; CREATE TABLE t (id int PRIMARY KEY, body text); INSERT INTO t VALUES (1, \
+                    'a'); GRANT SELECT ON t TO u";
 
 /// A server that records what it receives.
 struct Mock {
@@ -68,7 +70,8 @@ impl Mock {
                 .find(|line| line.starts_with("authorization: Bearer"))
                 .unwrap_or_default();
             format!(
-                "HTTP/1.1 401 Unauthorized\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{said}",
+                "HTTP/1.1 401 Unauthorized\r\nconnection: close\r\ncontent-length: \
+                 {}\r\n\r\n{said}",
                 said.len()
             )
         })
@@ -121,8 +124,18 @@ async fn changed_secrets_are_checked_again(root: &Client, dir: &Path) {
         ),
     )
     .await;
-    run(root, "CREATE TABLE lines (line text) WITH (connector = 'file', path = SECRET source) FORMAT PLAIN ENCODE CSV").await;
-    run(root, "CREATE SINK copy FROM lines WITH (connector = 'file', path = SECRET target, force_append_only = 'true', rollover_seconds = 0) FORMAT PLAIN ENCODE JSON").await;
+    run(
+        root,
+        "CREATE TABLE lines (line text) WITH (connector = 'file', path = SECRET source) FORMAT \
+         PLAIN ENCODE CSV",
+    )
+    .await;
+    run(
+        root,
+        "CREATE SINK copy FROM lines WITH (connector = 'file', path = SECRET target, \
+         force_append_only = 'true', rollover_seconds = 0) FORMAT PLAIN ENCODE JSON",
+    )
+    .await;
     until(root, "SELECT line FROM lines", |rows| rows == [["open"]]).await;
     let reopen = async || {
         for statement in ["TABLE lines PAUSE", "SINK copy PAUSE"] {
@@ -283,8 +296,15 @@ async fn every_file_that_an_option_names_follows_the_file_rules() {
             assert_eq!(refused(&root, &sql).await.0, "53200", "{sql}");
         }
     }
-    denied(&root, &format!("CREATE SOURCE s (*) WITH ({kafka}) FORMAT PLAIN ENCODE PROTOBUF (schema.location = '{}')", at("open/n.proto")))
-        .await;
+    denied(
+        &root,
+        &format!(
+            "CREATE SOURCE s (*) WITH ({kafka}) FORMAT PLAIN ENCODE PROTOBUF (schema.location = \
+             '{}')",
+            at("open/n.proto")
+        ),
+    )
+    .await;
     assert_eq!(other.received(), "");
 
     let endless = Mock::start(|_| {
@@ -318,14 +338,16 @@ async fn wildcards_follow_no_link_out_and_enter_no_folder_with_an_underscore() {
     let root = server.connect().await;
     let table = |name: &str, path: &str| {
         format!(
-            "CREATE TABLE {name} (n int) APPEND ONLY WITH (connector = 'file', path = '{open}/{path}', poll_interval = '20ms') FORMAT PLAIN ENCODE JSON"
+            "CREATE TABLE {name} (n int) APPEND ONLY WITH (connector = 'file', path = \
+             '{open}/{path}', poll_interval = '20ms') FORMAT PLAIN ENCODE JSON"
         )
     };
     run(&root, &table("numbers", "in/**/*.json")).await;
     run(
         &root,
         &format!(
-            "CREATE SINK s FROM numbers WITH (connector = 'file', path = '{open}/out/', rollover_seconds = 0) FORMAT PLAIN ENCODE JSON"
+            "CREATE SINK s FROM numbers WITH (connector = 'file', path = '{open}/out/', \
+             rollover_seconds = 0) FORMAT PLAIN ENCODE JSON"
         ),
     )
     .await;
@@ -371,8 +393,9 @@ async fn the_region_and_the_bucket_do_not_choose_the_host() {
         assert_eq!(refused(&user, &sql).await.0, "22023", "{path}");
     }
     let sql = format!(
-        "CREATE SINK u.s FROM t WITH (connector = 's3', force_append_only = 'true', s3.bucket_name = 'b', s3.region_name = 'x@{}/', \
-         s3.credentials.access = 'a', s3.credentials.secret = 'b') FORMAT PLAIN ENCODE JSON",
+        "CREATE SINK u.s FROM t WITH (connector = 's3', force_append_only = 'true', \
+         s3.bucket_name = 'b', s3.region_name = 'x@{}/', s3.credentials.access = 'a', \
+         s3.credentials.secret = 'b') FORMAT PLAIN ENCODE JSON",
         other.address
     );
     assert!(refused(&user, &sql).await.1.contains("region"));
@@ -418,7 +441,14 @@ async fn the_credentials_of_a_connection_stay_with_its_address() {
             ),
         ];
         for (name, options) in connections {
-            run(&root, &format!("CREATE CONNECTION {name} WITH ({options}); GRANT USAGE ON CONNECTION {name} TO u")).await;
+            run(
+                &root,
+                &format!(
+                    "CREATE CONNECTION {name} WITH ({options}); GRANT USAGE ON CONNECTION {name} \
+                     TO u"
+                ),
+            )
+            .await;
         }
         let sink = |options: &str| {
             format!("CREATE SINK u.{name} FROM t WITH (primary_key = 'id', {options})")
@@ -453,7 +483,8 @@ async fn the_credentials_of_a_connection_stay_with_its_address() {
         run(&root, &format!("REVOKE USAGE ON CONNECTION {name} FROM u")).await;
         run(&user, &format!("ALTER SINK u.{name} SET sink_rate_limit = 100")).await;
         shows(&user, "sinks", name, "permission denied for connection").await;
-        // Dropping the connection, or creating another of the same name, does not lift the restriction.
+        // Dropping the connection, or creating another of the same name, does not lift the
+        // restriction.
         run(&root, &format!("DROP CONNECTION {name}")).await;
         run(&user, &format!("CREATE CONNECTION {name} WITH ({moved})")).await;
         denied(&user, &format!("ALTER SINK u.{name} SET ({moved})")).await;
@@ -471,9 +502,24 @@ async fn embeddings_are_authorized_each_time_they_open() {
     let root = server.connect().await;
     let model = Mock::refusing();
     run(&root, &format!("{USER}; CREATE SECRET word AS '{MARKER}'")).await;
-    run(&root, &format!("CREATE CONNECTION model WITH (api_base = 'http://{}', model = 'm', api_key = SECRET word)", model.address)).await;
+    run(
+        &root,
+        &format!(
+            "CREATE CONNECTION model WITH (api_base = 'http://{}', model = 'm', api_key = SECRET \
+             word)",
+            model.address
+        ),
+    )
+    .await;
     let query = "SELECT id, openai_embedding('{\"connection\": \"model\"}', body) AS v FROM t";
-    run(&root, &format!("CREATE VIEW lent AS {query}; GRANT SELECT ON lent TO u; GRANT USAGE ON CONNECTION model TO u")).await;
+    run(
+        &root,
+        &format!(
+            "CREATE VIEW lent AS {query}; GRANT SELECT ON lent TO u; GRANT USAGE ON CONNECTION \
+             model TO u"
+        ),
+    )
+    .await;
     let user = login(&server, "u", "u").await.expect("u");
     run(&user, &format!("CREATE MATERIALIZED VIEW u.own AS {query}")).await;
     let reason = |name: &str| format!("SELECT reason FROM eddy_catalog.jobs WHERE name = '{name}'");
@@ -512,27 +558,32 @@ async fn an_option_without_effect_raises_a_warning() {
         .expect("a file");
     for (sql, ignored) in [
         (
-            "CREATE TABLE a (n int) APPEND ONLY WITH (connector = 'webhook') FORMAT PLAIN ENCODE JSON (time.unit = 'seconds')",
+            "CREATE TABLE a (n int) APPEND ONLY WITH (connector = 'webhook') FORMAT PLAIN ENCODE \
+             JSON (time.unit = 'seconds')",
             vec![],
         ),
         (
-            "CREATE TABLE b (n int) WITH (connector = 'webhook', signature.prefix = 'x') FORMAT PLAIN ENCODE JSON (strict = 'true')",
+            "CREATE TABLE b (n int) WITH (connector = 'webhook', signature.prefix = 'x') FORMAT \
+             PLAIN ENCODE JSON (strict = 'true')",
             vec!["signature.prefix", "strict"],
         ),
         ("ALTER TABLE b SET source_rate_limit = 1", vec!["source_rate_limit"]),
         (
-            "CREATE SOURCE c (id bigint) WITH (connector = 'nexmark', nexmark.table.type = 'person') FORMAT PLAIN ENCODE CSV (quote = 'x')",
+            "CREATE SOURCE c (id bigint) WITH (connector = 'nexmark', nexmark.table.type = \
+             'person') FORMAT PLAIN ENCODE CSV (quote = 'x')",
             vec!["quote"],
         ),
         (
             &format!(
-                "CREATE SOURCE d (n int) WITH (connector = 'file', path = '{folder}/', mode = 'append', settle = '1s') FORMAT PLAIN ENCODE CSV"
+                "CREATE SOURCE d (n int) WITH (connector = 'file', path = '{folder}/', mode = \
+                 'append', settle = '1s') FORMAT PLAIN ENCODE CSV"
             ),
             vec!["settle"],
         ),
         (
             &format!(
-                "CREATE SINK e FROM a WITH (connector = 'file', path = '{folder}/', primary_key = 'n', force_append_only = 'yes') FORMAT PLAIN ENCODE JSON"
+                "CREATE SINK e FROM a WITH (connector = 'file', path = '{folder}/', primary_key = \
+                 'n', force_append_only = 'yes') FORMAT PLAIN ENCODE JSON"
             ),
             vec!["force_append_only", "primary_key"],
         ),
@@ -559,8 +610,12 @@ async fn a_webhook_table_with_one_jsonb_column_stores_the_body() {
     let server = TestServer::start(dir.path());
     let root = server.connect().await;
     run(&root, "CREATE TABLE wh (data JSONB) WITH (connector = 'webhook')").await;
-    run(&root, "CREATE TABLE stamped (at timestamptz DEFAULT now(), kind text DEFAULT 'none', data JSONB) WITH (connector = 'webhook')")
-        .await;
+    run(
+        &root,
+        "CREATE TABLE stamped (at timestamptz DEFAULT now(), kind text DEFAULT 'none', data \
+         JSONB) WITH (connector = 'webhook')",
+    )
+    .await;
     for (body, stored) in [
         (r#"{"a":1}"#, r#"{"a": 1}"#),
         ("{}", "{}"),

@@ -50,7 +50,12 @@ async fn busy_server(dir: &Path) -> TestServer {
     let client = server.connect().await;
     run(&client, "CREATE TABLE t (k BIGINT PRIMARY KEY, v BIGINT)").await;
     run(&client, "CREATE MATERIALIZED VIEW s AS SELECT v, count(*) AS n FROM t GROUP BY v").await;
-    run(&client, "CREATE TABLE e (ts TIMESTAMP, WATERMARK FOR ts AS ts) APPEND ONLY; INSERT INTO e VALUES (now())").await;
+    run(
+        &client,
+        "CREATE TABLE e (ts TIMESTAMP, WATERMARK FOR ts AS ts) APPEND ONLY; INSERT INTO e VALUES \
+         (now())",
+    )
+    .await;
     run(
         &client,
         "CREATE TABLE copy (k BIGINT PRIMARY KEY, v BIGINT); CREATE SINK out INTO copy FROM t",
@@ -121,8 +126,14 @@ async fn a_hundred_jobs_have_few_series() {
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
     run(&client, "CREATE TABLE t (k BIGINT PRIMARY KEY, v BIGINT)").await;
-    let views: Vec<String> =
-        (1..100).map(|n| format!("CREATE MATERIALIZED VIEW v{n} AS SELECT v, count(*) AS n FROM t WHERE k % {n} = 0 GROUP BY v")).collect();
+    let views: Vec<String> = (1..100)
+        .map(|n| {
+            format!(
+                "CREATE MATERIALIZED VIEW v{n} AS SELECT v, count(*) AS n FROM t WHERE k % {n} = \
+                 0 GROUP BY v"
+            )
+        })
+        .collect();
     run(&client, &views.join(";")).await;
     run(&client, "INSERT INTO t SELECT i, i % 10 FROM generate_series(1, 1000) i").await;
     let text = request(&server, "GET", "/metrics", None).1;
@@ -143,7 +154,8 @@ async fn a_hundred_jobs_have_few_series() {
     }
 }
 
-/// With a Prometheus that scrapes the server. Install the package `prometheus`, or say where the program is in `EDDYLINE_PROMETHEUS`.
+/// With a Prometheus that scrapes the server. Install the package `prometheus`, or say where the
+/// program is in `EDDYLINE_PROMETHEUS`.
 #[tokio::test]
 #[ignore = "nightly"]
 async fn every_panel_has_data() {

@@ -1,9 +1,11 @@
-//! What `conformance.rs` cannot ask PostgreSQL, or cannot roll back: type DDL, STRUCT and MAP, and the time zones of views and clients.
+//! What `conformance.rs` cannot ask PostgreSQL, or cannot roll back: type DDL, STRUCT and MAP, and
+//! the time zones of views and clients.
 
 use crate::harness::{TestServer, error_text, refused, rows, run};
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 
-/// Runs lines of `statement => rows or SQLSTATE`. A line without an arrow must succeed and return nothing.
+/// Runs lines of `statement => rows or SQLSTATE`. A line without an arrow must succeed and return
+/// nothing.
 async fn script(client: &Client, lines: &str) {
     let mut failures = Vec::new();
     for line in lines.lines().map(str::trim) {
@@ -124,13 +126,23 @@ async fn lengths_hold_in_arrays_and_copies_and_default_may_name_a_generated_colu
     let dir = tempfile::tempdir().unwrap();
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
-    run(&client, "CREATE TABLE t (a int, twice int GENERATED ALWAYS AS (a * 2) STORED, tags varchar(2)[], code char(3))").await;
+    run(
+        &client,
+        "CREATE TABLE t (a int, twice int GENERATED ALWAYS AS (a * 2) STORED, tags varchar(2)[], \
+         code char(3))",
+    )
+    .await;
     assert_eq!(refused(&client, "INSERT INTO t (tags) VALUES ('{ab,abc}')").await.0, "22001");
     assert_eq!(
         refused(&client, "INSERT INTO t (a, twice) VALUES (1, DEFAULT), (2, 5)").await.0,
         "428C9"
     );
-    run(&client, "INSERT INTO t VALUES (1, DEFAULT, '{ab}', 'x'); INSERT INTO t (twice, a) VALUES (DEFAULT, 2)").await;
+    run(
+        &client,
+        "INSERT INTO t VALUES (1, DEFAULT, '{ab}', 'x'); INSERT INTO t (twice, a) VALUES \
+         (DEFAULT, 2)",
+    )
+    .await;
     run(&client, "UPDATE t SET a = a + 1, twice = DEFAULT").await;
     assert_eq!(rows(&client, "SELECT twice FROM t ORDER BY a").await, [["4"], ["6"]]);
     run(&client, "CREATE TABLE copied AS SELECT code, code::text AS plain FROM t WHERE a = 2")

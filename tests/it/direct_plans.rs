@@ -1,4 +1,5 @@
-//! Direct plans give the query engine's answers, and PostgreSQL's where one is at hand: with literals and parameters, under changes and after restarts.
+//! Direct plans give the query engine's answers, and PostgreSQL's where one is at hand: with
+//! literals and parameters, under changes and after restarts.
 
 use crate::harness::postgres::PostgresServer;
 use crate::harness::{TestServer, refused, rows, run, sized};
@@ -21,7 +22,8 @@ const TABLES: &str = "
     CREATE INDEX ON dense (g, s DESC);
     CREATE MATERIALIZED VIEW sums AS SELECT v, count(*) AS n FROM dense GROUP BY v";
 
-/// `$1` is any key, `$2` a small number and `$3` a second key. A query without ORDER BY is compared as a set.
+/// `$1` is any key, `$2` a small number and `$3` a second key. A query without ORDER BY is compared
+/// as a set.
 const QUERIES: &[&str] = &[
     "SELECT * FROM dense WHERE id IN ($1, $2, $3, $1, NULL)",
     "SELECT s, v + 1 FROM dense WHERE id = ANY (ARRAY[$1, $2, NULL, $3]) AND v > 300",
@@ -53,10 +55,14 @@ const QUERIES: &[&str] = &[
     "SELECT * FROM sums WHERE v > $1 ORDER BY v LIMIT $2",
     "SELECT d.s, g.name FROM dense d JOIN groups g ON g.g = d.g WHERE d.id = $1",
     "SELECT d.s, g.name FROM groups g, dense d WHERE g.g = d.g AND d.id IN ($1, $3)",
-    "SELECT d.id, g.name FROM dense d LEFT JOIN groups g ON g.g = d.g AND g.name <> 'g3' WHERE d.id >= $1 ORDER BY d.id LIMIT $2",
-    "SELECT d.id FROM dense d LEFT JOIN groups g USING (g) WHERE d.id >= $1 AND g.name IS NULL ORDER BY d.id LIMIT $2",
-    "SELECT d.id, e.id, m.n FROM dense d JOIN dense e ON e.v = d.v LEFT JOIN sums m ON m.v = e.id WHERE d.id IN ($1, $2)",
-    "SELECT d.id, w.n, p.v FROM dense d JOIN words w ON w.w = 'w' || d.id::text LEFT JOIN pairs p ON p.a = d.id % 50 AND p.b = w.n WHERE d.id > $1 ORDER BY d.id LIMIT 9",
+    "SELECT d.id, g.name FROM dense d LEFT JOIN groups g ON g.g = d.g AND g.name <> 'g3' WHERE \
+     d.id >= $1 ORDER BY d.id LIMIT $2",
+    "SELECT d.id FROM dense d LEFT JOIN groups g USING (g) WHERE d.id >= $1 AND g.name IS NULL \
+     ORDER BY d.id LIMIT $2",
+    "SELECT d.id, e.id, m.n FROM dense d JOIN dense e ON e.v = d.v LEFT JOIN sums m ON m.v = e.id \
+     WHERE d.id IN ($1, $2)",
+    "SELECT d.id, w.n, p.v FROM dense d JOIN words w ON w.w = 'w' || d.id::text LEFT JOIN pairs p \
+     ON p.a = d.id % 50 AND p.b = w.n WHERE d.id > $1 ORDER BY d.id LIMIT 9",
 ];
 
 async fn answer(client: &Client, statement: &str, query: &str) -> Vec<Vec<String>> {
@@ -72,19 +78,23 @@ fn change(random: &mut SmallRng) -> String {
     let to = from + rows;
     match random.random_range(0..5) {
         0 => format!(
-            "DELETE FROM dense WHERE id BETWEEN {from} AND {to}; DELETE FROM sparse WHERE v BETWEEN {from} AND {to}"
+            "DELETE FROM dense WHERE id BETWEEN {from} AND {to}; DELETE FROM sparse WHERE v \
+             BETWEEN {from} AND {to}"
         ),
         1 => format!(
-            "INSERT INTO dense SELECT n, n % 9, n % 300, 't' || n FROM generate_series({from}, {to}) n ON CONFLICT DO NOTHING"
+            "INSERT INTO dense SELECT n, n % 9, n % 300, 't' || n FROM generate_series({from}, \
+             {to}) n ON CONFLICT DO NOTHING"
         ),
         2 => format!(
             "UPDATE dense SET v = nullif(v / 2, 30), g = g + 1 WHERE id BETWEEN {from} AND {to}"
         ),
         3 => format!(
-            "DELETE FROM words WHERE n BETWEEN {from} AND {to}; DELETE FROM pairs WHERE b BETWEEN {from} AND {to}"
+            "DELETE FROM words WHERE n BETWEEN {from} AND {to}; DELETE FROM pairs WHERE b BETWEEN \
+             {from} AND {to}"
         ),
         _ => format!(
-            "INSERT INTO sparse SELECT n * 3, n FROM generate_series({from}, {to}) n ON CONFLICT DO NOTHING"
+            "INSERT INTO sparse SELECT n * 3, n FROM generate_series({from}, {to}) n ON CONFLICT \
+             DO NOTHING"
         ),
     }
 }
@@ -211,7 +221,12 @@ async fn the_engine_takes_over_for_errors_and_large_results() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
-    run(&client, "CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t SELECT n, n - 3 FROM generate_series(1, 30000) n").await;
+    run(
+        &client,
+        "CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t SELECT n, n - 3 FROM \
+         generate_series(1, 30000) n",
+    )
+    .await;
     assert_eq!(refused(&client, "SELECT 1 / v FROM t WHERE id IN (2, 3)").await.0, "22012");
     assert_eq!(
         refused(&client, "SELECT id FROM t WHERE id > 1 ORDER BY id LIMIT -1").await.0,

@@ -1,6 +1,8 @@
-//! Slow and failing disks, clock steps and stale servers, injected from outside into real processes.
+//! Slow and failing disks, clock steps and stale servers, injected from outside into real
+//! processes.
 //!
-//! They need nothing of the program under test, so `EDDYLINE_PROGRAM` may name an earlier release. Those that wait for timeouts run nightly.
+//! They need nothing of the program under test, so `EDDYLINE_PROGRAM` may name an earlier release.
+//! Those that wait for timeouts run nightly.
 #![cfg(target_os = "linux")]
 
 use crate::harness::cluster::{NodeProcess, TestCluster, connect};
@@ -126,8 +128,8 @@ async fn vacuum_full_waits_for_a_slow_log() {
     assert_whole(&client, "200").await;
 }
 
-/// Blocks the meta log until a transaction's commit has timed out, and starts a statement before unblocking it.
-/// Checks the rows of `c`, which starts as (1, 0), on one server and on a cluster.
+/// Blocks the meta log until a transaction's commit has timed out, and starts a statement before
+/// unblocking it. Checks the rows of `c`, which starts as (1, 0), on one server and on a cluster.
 async fn follow_timed_out_commit(
     transaction: &str,
     next: &str,
@@ -185,7 +187,8 @@ async fn a_constraint_whose_commit_timed_out_is_not_violated() {
         .await;
 }
 
-/// Blocks the commit of a compaction whose files are written for so many seconds, and steps the clock meanwhile.
+/// Blocks the commit of a compaction whose files are written for so many seconds, and steps the
+/// clock meanwhile.
 async fn delay_compaction_commit(seconds: u64, clock_step: i32) {
     let disk = Disk::new();
     let (_server, client) = disk.server().await;

@@ -1,4 +1,5 @@
-//! Acknowledged means durable and visible: writers and readers while the process is killed again and again.
+//! Acknowledged means durable and visible: writers and readers while the process is killed again
+//! and again.
 
 use crate::harness::bucket::FaultyBucket;
 use crate::harness::{TestServer, nightly, rows, run, value};
@@ -10,7 +11,8 @@ use tokio_postgres::Client;
 
 const WRITERS: i64 = 4;
 
-/// Acknowledged IDs with their values, and IDs in doubt because the connection broke before the response.
+/// Acknowledged IDs with their values, and IDs in doubt because the connection broke before the
+/// response.
 #[derive(Default)]
 struct AcknowledgedWrites {
     kept: BTreeMap<i64, i64>,
@@ -123,7 +125,8 @@ async fn survive(kills: u64, flags: &[&str]) {
     run(&client, "CREATE TABLE orders (id BIGINT PRIMARY KEY, customer INT, amount BIGINT)").await;
     run(
         &client,
-        "CREATE MATERIALIZED VIEW per_customer AS SELECT customer, count(*) AS orders, sum(amount) AS total FROM orders GROUP BY customer",
+        "CREATE MATERIALIZED VIEW per_customer AS SELECT customer, count(*) AS orders, \
+         sum(amount) AS total FROM orders GROUP BY customer",
     )
     .await;
     let next = Arc::new(AtomicI64::new(0));

@@ -1,10 +1,12 @@
-//! Random materialized views must equal their queries after every change, in the batch engine and in PostgreSQL.
+//! Random materialized views must equal their queries after every change, in the batch engine and
+//! in PostgreSQL.
 //!
-//! Some views are created during writes, and the server is killed at random. Half of the seeds use a parallelism that does not divide
-//! the vnodes, and backfill pages of three rows, so that backfills span barriers.
+//! Some views are created during writes, and the server is killed at random. Half of the seeds use
+//! a parallelism that does not divide the vnodes, and backfill pages of three rows, so that
+//! backfills span barriers.
 //!
-//! A failure prints its seed. `EDDYLINE_SEED=n` repeats it and prints its statements; `n..m` runs a range.
-//! `EDDYLINE_VIEWS=n` compares that many views with PostgreSQL.
+//! A failure prints its seed. `EDDYLINE_SEED=n` repeats it and prints its statements; `n..m` runs a
+//! range. `EDDYLINE_VIEWS=n` compares that many views with PostgreSQL.
 
 mod expressions;
 mod generator;
@@ -134,7 +136,8 @@ async fn one_seed(
                 let extra: Vec<_> =
                     incremental.iter().filter(|r| !batch.contains(r)).take(5).collect();
                 return Err(format!(
-                    "seed {seed}, step {step}: {} AS {}\nview has {} rows, batch {}; missing {missing:?}, wrong {extra:?}",
+                    "seed {seed}, step {step}: {} AS {}\nview has {} rows, batch {}; missing \
+                     {missing:?}, wrong {extra:?}",
                     view.name,
                     view.query,
                     incremental.len(),
@@ -150,7 +153,8 @@ async fn one_seed(
                     let extra: Vec<_> =
                         ours.iter().filter(|r| !theirs.contains(r)).take(5).collect();
                     return Err(format!(
-                        "seed {seed}, step {step}: {} AS {}\nPostgreSQL has {} rows, we {}; missing {missing:?}, wrong {extra:?}",
+                        "seed {seed}, step {step}: {} AS {}\nPostgreSQL has {} rows, we {}; \
+                         missing {missing:?}, wrong {extra:?}",
                         view.name,
                         view.query,
                         theirs.len(),
@@ -201,7 +205,8 @@ async fn one_seed(
     Ok(compared)
 }
 
-/// Sorts the rows, rounds fractions to 14 digits and drops the sign of zero: the engines differ in those.
+/// Sorts the rows, rounds fractions to 14 digits and drops the sign of zero: the engines differ in
+/// those.
 fn normalize_numbers(mut rows: Vec<Vec<String>>) -> Vec<Vec<String>> {
     for cell in rows.iter_mut().flatten().filter(|c| c.contains('.') || *c == "-0") {
         if let Ok(number) = cell.parse::<f64>() {

@@ -9,7 +9,8 @@ async fn invalid_statements_get_their_sqlstate() {
     let client = server.connect().await;
     run(
         &client,
-        "CREATE TABLE t (id INT PRIMARY KEY, name VARCHAR); CREATE MATERIALIZED VIEW v AS SELECT name, count(*) AS n FROM t GROUP BY name",
+        "CREATE TABLE t (id INT PRIMARY KEY, name VARCHAR); CREATE MATERIALIZED VIEW v AS SELECT \
+         name, count(*) AS n FROM t GROUP BY name",
     )
     .await;
     for (sql, code, words) in [

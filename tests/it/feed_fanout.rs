@@ -1,4 +1,5 @@
-//! Many subscribers of one view: each gets each change once and in order, and resumes after a disconnect or a restart.
+//! Many subscribers of one view: each gets each change once and in order, and resumes after a
+//! disconnect or a restart.
 //!
 //! With `EDDYLINE_NIGHTLY` there are 2,000 subscribers.
 
@@ -40,7 +41,8 @@ async fn follow(
         };
         let id = if last.is_empty() { String::new() } else { format!("Last-Event-ID: {last}\r\n") };
         let request = format!(
-            "GET /v1/views/v/changes?from=now HTTP/1.1\r\nHost: {address}\r\nAccept: text/event-stream\r\n{id}\r\n"
+            "GET /v1/views/v/changes?from=now HTTP/1.1\r\nHost: {address}\r\nAccept: \
+             text/event-stream\r\n{id}\r\n"
         );
         if socket.write_all(request.as_bytes()).await.is_err() {
             continue;

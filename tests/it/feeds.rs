@@ -35,7 +35,8 @@ impl SseClient {
         let mut socket = BufReader::new(TcpStream::connect(http).await.expect("connects"));
         let id = if last.is_empty() { String::new() } else { format!("Last-Event-ID: {last}\r\n") };
         let request = format!(
-            "GET {path} HTTP/1.1\r\nHost: {http}\r\nAccept: text/event-stream\r\nAccept-Encoding: gzip\r\n{id}\r\n"
+            "GET {path} HTTP/1.1\r\nHost: {http}\r\nAccept: text/event-stream\r\nAccept-Encoding: \
+             gzip\r\n{id}\r\n"
         );
         socket.write_all(request.as_bytes()).await.expect("written");
         let mut head = vec![];
@@ -159,8 +160,12 @@ async fn applying_a_feed_reproduces_its_view() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut server = TestServer::start(dir.path());
     let client = server.connect().await;
-    run(&client, "CREATE TABLE t (k INT PRIMARY KEY, g INT, s TEXT); INSERT INTO t SELECT i, i % 5, 'a' FROM generate_series(1, 20) i")
-        .await;
+    run(
+        &client,
+        "CREATE TABLE t (k INT PRIMARY KEY, g INT, s TEXT); INSERT INTO t SELECT i, i % 5, 'a' \
+         FROM generate_series(1, 20) i",
+    )
+    .await;
     run(
         &client,
         "CREATE MATERIALIZED VIEW sums AS SELECT g, count(*) AS n, max(s) AS s FROM t GROUP BY g",
@@ -189,7 +194,8 @@ async fn applying_a_feed_reproduces_its_view() {
                     "UPDATE t SET s = 'b' WHERE k = {k}; UPDATE t SET s = 'a' WHERE k = {k}"
                 ),
                 _ => format!(
-                    "INSERT INTO t VALUES ({k}, {g}, 'x{g}') ON CONFLICT (k) DO UPDATE SET g = excluded.g"
+                    "INSERT INTO t VALUES ({k}, {g}, 'x{g}') ON CONFLICT (k) DO UPDATE SET g = \
+                     excluded.g"
                 ),
             };
             run(&client, &statement).await;
@@ -258,7 +264,12 @@ async fn subscription_cursors_resume_at_their_position() {
     assert_eq!(rows(&client, "SHOW SUBSCRIPTIONS").await, [["s"]]);
     assert_eq!(refused(&client, "DROP TABLE t").await.0, "2BP01");
     run(&client, "DECLARE c SUBSCRIPTION CURSOR FOR s SINCE last").await;
-    run(&client, "INSERT INTO t VALUES (2, 'b'); UPDATE t SET v = 'c' WHERE k = 1; DELETE FROM t WHERE k = 2").await;
+    run(
+        &client,
+        "INSERT INTO t VALUES (2, 'b'); UPDATE t SET v = 'c' WHERE k = 1; DELETE FROM t WHERE k = \
+         2",
+    )
+    .await;
     let fetched = rows(&client, "FETCH ALL FROM c").await;
     let told: Vec<String> = fetched.iter().map(|row| row[..3].join(" ")).collect();
     assert_eq!(told, ["1 a UpdateDelete", "1 c UpdateInsert"], "the statements were one commit");
@@ -272,7 +283,12 @@ async fn subscription_cursors_resume_at_their_position() {
     run(&client, "DECLARE c SUBSCRIPTION CURSOR FOR s SINCE last").await;
     assert_eq!(rows(&client, "FETCH 100 FROM c").await.len(), 2, "half a commit was not done with");
     let waiting = server.connect().await;
-    run(&waiting, "DECLARE w SUBSCRIPTION CURSOR FOR s; DECLARE all_of_it CURSOR FOR SUBSCRIBE TO t WITH (PROGRESS)").await;
+    run(
+        &waiting,
+        "DECLARE w SUBSCRIPTION CURSOR FOR s; DECLARE all_of_it CURSOR FOR SUBSCRIBE TO t WITH \
+         (PROGRESS)",
+    )
+    .await;
     let first = rows(&waiting, "FETCH ALL FROM all_of_it").await;
     let mut shown: Vec<String> = first.iter().map(|row| row[1..].join(" ")).collect();
     shown.sort();
@@ -324,7 +340,8 @@ async fn subscribe_gives_rows_as_they_are_committed() {
     let epoch = value(&client, "SELECT max(durable_epoch) FROM eddy_catalog.freshness").await;
     let until_now = rows(&client, &format!("SUBSCRIBE t UP TO {epoch}")).await;
     assert_eq!(until_now.len(), 2, "it ends by itself");
-    // The driver keeps its socket open while a COPY is unfinished. Closing it ends the subscription.
+    // The driver keeps its socket open while a COPY is unfinished. Closing it ends the
+    // subscription.
     let active = "SELECT count(*) FROM eddy_catalog.sessions WHERE state = 'active'";
     assert_eq!(value(&client, active).await, "2");
     connection.abort();
@@ -340,8 +357,9 @@ async fn a_websocket_gets_the_same_events() {
     let shake = async |origin: &str| {
         let mut socket = BufReader::new(TcpStream::connect(&server.http).await.expect("connects"));
         let request = format!(
-            "GET /v1/tables/t/changes HTTP/1.1\r\nHost: {}\r\n{origin}Connection: Upgrade\r\nUpgrade: websocket\r\n\
-             Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n",
+            "GET /v1/tables/t/changes HTTP/1.1\r\nHost: {}\r\n{origin}Connection: \
+             Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: \
+             dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n",
             server.http
         );
         socket.write_all(request.as_bytes()).await.expect("written");

@@ -6,7 +6,8 @@ use std::os::unix::fs::PermissionsExt;
 
 fn source(path: &str) -> String {
     format!(
-        "CREATE TABLE lines (line VARCHAR) WITH (connector = 'file', path = '{path}') FORMAT PLAIN ENCODE CSV"
+        "CREATE TABLE lines (line VARCHAR) WITH (connector = 'file', path = '{path}') FORMAT \
+         PLAIN ENCODE CSV"
     )
 }
 
@@ -72,8 +73,14 @@ async fn access_keys_are_redacted() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
-    run(&client, &format!("CREATE TABLE hook (id INT) WITH (connector = 'webhook', signature.secret = '{KEY}', signature.header = 'x')"))
-        .await;
+    run(
+        &client,
+        &format!(
+            "CREATE TABLE hook (id INT) WITH (connector = 'webhook', signature.secret = '{KEY}', \
+             signature.header = 'x')"
+        ),
+    )
+    .await;
     // Nothing listens there. The error names the path without its key.
     let path = format!(
         "s3://bucket/a.csv?endpoint=http://127.0.0.1:1&access_key_id=me&secret_access_key={KEY}"

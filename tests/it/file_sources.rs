@@ -1,4 +1,5 @@
-//! Edge cases of CSV and NDJSON files: good rows arrive exactly once, bad rows become error records, and the source keeps running.
+//! Edge cases of CSV and NDJSON files: good rows arrive exactly once, bad rows become error
+//! records, and the source keeps running.
 
 use crate::harness::{TestServer, rows, run, shared, until};
 use std::path::Path;
@@ -80,7 +81,8 @@ async fn check(
     let wanted: Vec<Vec<String>> = good.iter().map(|id| vec![(*id).to_owned()]).collect();
     until(client, &ids, |r| r == wanted).await;
     let lines = format!(
-        "SELECT source_position, message FROM eddy_catalog.errors WHERE source_position LIKE '%{}%'",
+        "SELECT source_position, message FROM eddy_catalog.errors WHERE source_position LIKE \
+         '%{}%'",
         path.display()
     );
     let errors = until(client, &lines, |r| r.len() == bad.len()).await;
@@ -110,7 +112,11 @@ async fn records_of_csv_files_are_read_again() {
     let format = "FORMAT PLAIN ENCODE CSV (delimiter = ';')";
     run(
         &client,
-        &format!("CREATE TABLE t (id INT PRIMARY KEY, total INT) WITH (connector = 'file', path = '{}') {format}", path.display()),
+        &format!(
+            "CREATE TABLE t (id INT PRIMARY KEY, total INT) WITH (connector = 'file', path = \
+             '{}') {format}",
+            path.display()
+        ),
     )
     .await;
     until(

@@ -1,4 +1,5 @@
-//! Real input: all flights out of New York in 2013, in three formats, against results that another engine computed.
+//! Real input: all flights out of New York in 2013, in three formats, against results that another
+//! engine computed.
 
 use crate::harness::{TestServer, nightly, rows, run, shared};
 use std::fs;
@@ -6,12 +7,18 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio_postgres::Client;
 
-const FLIGHTS: &str = "year INT, month INT, day INT, dep_time INT, sched_dep_time INT, dep_delay INT, arr_time INT, sched_arr_time INT, \
-    arr_delay INT, carrier VARCHAR, flight INT, tailnum VARCHAR, origin VARCHAR, dest VARCHAR, air_time INT, distance INT, hour INT, minute INT, time_hour TIMESTAMP";
+const FLIGHTS: &str = "year INT, month INT, day INT, dep_time INT, sched_dep_time INT, dep_delay \
+                       INT, arr_time INT, sched_arr_time INT, arr_delay INT, carrier VARCHAR, \
+                       flight INT, tailnum VARCHAR, origin VARCHAR, dest VARCHAR, air_time INT, \
+                       distance INT, hour INT, minute INT, time_hour TIMESTAMP";
 const AIRLINES: &str = "carrier VARCHAR, name VARCHAR";
-const PLANES: &str = "tailnum VARCHAR, year INT, type VARCHAR, manufacturer VARCHAR, model VARCHAR, engines INT, seats INT, speed INT, engine VARCHAR";
-const WEATHER: &str = "origin VARCHAR, year INT, month INT, day INT, hour INT, temp DOUBLE PRECISION, dewp DOUBLE PRECISION, humid DOUBLE PRECISION, \
-    wind_dir DOUBLE PRECISION, wind_speed DOUBLE PRECISION, wind_gust DOUBLE PRECISION, precip DOUBLE PRECISION, pressure DOUBLE PRECISION, visib DOUBLE PRECISION, time_hour TIMESTAMP";
+const PLANES: &str = "tailnum VARCHAR, year INT, type VARCHAR, manufacturer VARCHAR, model \
+                      VARCHAR, engines INT, seats INT, speed INT, engine VARCHAR";
+const WEATHER: &str = "origin VARCHAR, year INT, month INT, day INT, hour INT, temp DOUBLE \
+                       PRECISION, dewp DOUBLE PRECISION, humid DOUBLE PRECISION, wind_dir DOUBLE \
+                       PRECISION, wind_speed DOUBLE PRECISION, wind_gust DOUBLE PRECISION, precip \
+                       DOUBLE PRECISION, pressure DOUBLE PRECISION, visib DOUBLE PRECISION, \
+                       time_hour TIMESTAMP";
 
 const CSV: &str = "FORMAT PLAIN ENCODE CSV (header = 'true', delimiter = ',', null = 'NA')";
 const VIEWS: [&str; 7] = [
@@ -32,7 +39,8 @@ async fn source(client: &Client, kind: &str, name: &str, columns: &str, path: &P
     run(client, &sql).await;
 }
 
-/// Lines of a CSV file of expected results, as rows of text; none of the values needs quoting but names with commas.
+/// Lines of a CSV file of expected results, as rows of text; none of the values needs quoting but
+/// names with commas.
 fn expected(folder: &Path, view: &str) -> Vec<Vec<String>> {
     let text = fs::read_to_string(folder.join(format!("{view}.csv"))).expect("an expected result");
     let mut all: Vec<Vec<String>> = text.lines().skip(1).map(split).collect();

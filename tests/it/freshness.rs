@@ -1,4 +1,5 @@
-//! The lag of a view, in the catalog and the metrics: zero while idle, and growing while rows are pending.
+//! The lag of a view, in the catalog and the metrics: zero while idle, and growing while rows are
+//! pending.
 
 use crate::harness::http::request;
 use crate::harness::{TIMEOUT, TestServer, run, until};

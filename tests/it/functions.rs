@@ -1,6 +1,8 @@
-//! Functions, operators and casts, compared with PostgreSQL over a grid of arguments: NULLs, edges, nonsense. Errors are compared by SQLSTATE.
+//! Functions, operators and casts, compared with PostgreSQL over a grid of arguments: NULLs, edges,
+//! nonsense. Errors are compared by SQLSTATE.
 //!
-//! `EDDYLINE_FUNCTION=prefix` selects functions by name and prints the differences; `EDDYLINE_SEED=n` chooses other arguments.
+//! `EDDYLINE_FUNCTION=prefix` selects functions by name and prints the differences;
+//! `EDDYLINE_SEED=n` chooses other arguments.
 
 use crate::harness::postgres::PostgresServer;
 use crate::harness::{TestServer, nightly};
@@ -57,8 +59,9 @@ const KNOWN: [&str; 20] = [
     "json_object(",
 ];
 
-/// `to_number` skips other letters; a REAL shows all places of its template. TIME beside TIME or INTERVAL is another error, or compared otherwise than by
-/// IS DISTINCT FROM. In PostgreSQL the form of `normalize` is a keyword.
+/// `to_number` skips other letters; a REAL shows all places of its template. TIME beside TIME or
+/// INTERVAL is another error, or compared otherwise than by IS DISTINCT FROM. In PostgreSQL the
+/// form of `normalize` is a keyword.
 const KNOWN_SIGNATURES: [&str; 5] = [
     "normalize(text, text) -> text",
     "to_number(text, text) -> numeric",
@@ -412,7 +415,8 @@ async fn answer(client: &Client, expression: &str) -> String {
             row.flatten().unwrap_or_else(|| "NULL".into())
         }
         Err(e) => match e.code() {
-            // Which of three SQLSTATEs an invalid time gets depends on how far it was parsed. DATE + unknown gets one of them, or is ambiguous.
+            // Which of three SQLSTATEs an invalid time gets depends on how far it was parsed.
+            // DATE + unknown gets one of them, or is ambiguous.
             Some(code) if ["22007", "22008", "22023", "42725"].contains(&code.code()) => {
                 "ERROR 22007".into()
             }
@@ -422,7 +426,8 @@ async fn answer(client: &Client, expression: &str) -> String {
     }
 }
 
-/// Zeros at the end of a NUMERIC without precision are not shown here, and there is no negative zero.
+/// Zeros at the end of a NUMERIC without precision are not shown here, and there is no negative
+/// zero.
 fn plain(text: &str) -> String {
     let number = text.strip_prefix('-').unwrap_or(text);
     if number.is_empty() || !number.bytes().all(|b| b.is_ascii_digit() || b == b'.') {
@@ -433,7 +438,8 @@ fn plain(text: &str) -> String {
     if matches!(trimmed, "-0" | "-" | "") { "0".into() } else { trimmed.to_owned() }
 }
 
-/// Ranges differ: NUMERIC has 38 digits before the point, the time of an interval 64 bits of nanoseconds, and doubles become infinite.
+/// Ranges differ: NUMERIC has 38 digits before the point, the time of an interval 64 bits of
+/// nanoseconds, and doubles become infinite.
 fn is_of_range(call: &str, ours: &str, theirs: &str) -> bool {
     let is_long = theirs.split('.').next().is_some_and(|whole| whole.len() > 38);
     let is_span = call.contains("interval") || call.contains("time '");
@@ -489,7 +495,8 @@ async fn functions_are_those_of_postgres() {
     let mut random = SmallRng::seed_from_u64(seed);
     let count = if nightly() { CALLS } else { CALLS / 4 };
     let mut all: Vec<(String, BTreeSet<String>)> = Vec::new();
-    // `tests/models` compares those of vectors with pgvector, and `tests/text_search` its own with PostgreSQL.
+    // `tests/models` compares those of vectors with pgvector, and `tests/text_search` its own with
+    // PostgreSQL.
     for overload in chapters()
         .into_iter()
         .filter(|(name, _)| !matches!(*name, "Vectors" | "Text search"))

@@ -1,6 +1,8 @@
-//! Every action on every kind of object, over both protocols, by users with all privileges, the required ones, all but one, and none.
+//! Every action on every kind of object, over both protocols, by users with all privileges, the
+//! required ones, all but one, and none.
 //!
-//! The actions do not affect each other. A permitted one may fail only because of dependent objects.
+//! The actions do not affect each other. A permitted one may fail only because of dependent
+//! objects.
 
 use crate::harness::{TestServer, error_text, refused, rows, run, value};
 use crate::passwords::{login, post};
@@ -172,7 +174,8 @@ fn others() -> Vec<Row> {
             "SECRET sec",
             vec![
                 (
-                    "EXPLAIN CREATE SINK w.x FROM w.log WITH (connector = 'kafka', topic = 't', properties.sasl.password = SECRET sec)",
+                    "EXPLAIN CREATE SINK w.x FROM w.log WITH (connector = 'kafka', topic = 't', \
+                     properties.sasl.password = SECRET sec)",
                     Rights(&[Usage]),
                 ),
                 ("ALTER SECRET sec AS 'new'", Owner),
@@ -183,7 +186,8 @@ fn others() -> Vec<Row> {
             "CONNECTION con",
             vec![
                 (
-                    "EXPLAIN CREATE SINK w.x FROM w.log WITH (connector = 'kafka', topic = 't', connection = con)",
+                    "EXPLAIN CREATE SINK w.x FROM w.log WITH (connector = 'kafka', topic = 't', \
+                     connection = con)",
                     Rights(&[Usage]),
                 ),
                 ("GRANT USAGE ON CONNECTION con TO olga", Owner),
@@ -207,7 +211,8 @@ fn others() -> Vec<Row> {
     ]
 }
 
-/// The users: `exact` has the privileges that an action needs, `but` lacks the first of them, and `all` has every one.
+/// The users: `exact` has the privileges that an action needs, `but` lacks the first of them, and
+/// `all` has every one.
 const USERS: [&str; 7] = ["root", "olga", "member", "all", "exact", "but", "nobody"];
 
 fn is_allowed(user: &str, need: Need, owner: &str) -> bool {
@@ -257,7 +262,8 @@ async fn set_up(server: &TestServer) -> Client {
         "CREATE VIEW s.over_v AS SELECT k FROM s.v",
         "CREATE MATERIALIZED VIEW s.m AS SELECT k FROM s.t",
         "CREATE VIEW s.over_m AS SELECT k FROM s.m",
-        "CREATE SOURCE s.src (k INT) WITH (connector = 'datagen', datagen.rows.per.second = '1') FORMAT PLAIN ENCODE JSON",
+        "CREATE SOURCE s.src (k INT) WITH (connector = 'datagen', datagen.rows.per.second = '1') \
+         FORMAT PLAIN ENCODE JSON",
         "CREATE MATERIALIZED VIEW s.over_src AS SELECT k FROM s.src",
         "CREATE SINK s.snk FROM s.t WITH (connector = 'blackhole')",
         "CREATE SEQUENCE s.sq",
@@ -278,7 +284,8 @@ async fn set_up(server: &TestServer) -> Client {
     root
 }
 
-/// 42501: denied. 2BP01: permitted, but the object has dependents. 42704 and 0A000: permitted, but missing or unsupported.
+/// 42501: denied. 2BP01: permitted, but the object has dependents. 42704 and 0A000: permitted, but
+/// missing or unsupported.
 fn judge(code: Option<&str>) -> Result<bool, String> {
     match code {
         None | Some("2BP01" | "42704" | "0A000") => Ok(true),
@@ -379,7 +386,8 @@ async fn views_and_open_sessions_follow_what_is_granted() {
         "s3://bucket/x?access_key_id=&secret_access_key=",
     ] {
         let sql = format!(
-            "CREATE SOURCE w.stolen (line TEXT) WITH (connector = 'file', path = '{path}') FORMAT PLAIN ENCODE CSV"
+            "CREATE SOURCE w.stolen (line TEXT) WITH (connector = 'file', path = '{path}') FORMAT \
+             PLAIN ENCODE CSV"
         );
         assert_eq!(refused(&nobody, &sql).await.0, "42501", "{path}");
     }
@@ -405,11 +413,28 @@ async fn views_and_open_sessions_follow_what_is_granted() {
         "0"
     );
     // The privilege queries of client tools.
-    assert_eq!(value(&nobody, "SELECT has_table_privilege('s.t', 'SELECT'), has_table_privilege('olga', 's.t', 'SELECT')").await, "f");
-    assert_eq!(value(&root, "SELECT has_table_privilege('olga', 's.t', 'SELECT') AND pg_has_role('member', 'olga', 'MEMBER')").await, "t");
+    assert_eq!(
+        value(
+            &nobody,
+            "SELECT has_table_privilege('s.t', 'SELECT'), has_table_privilege('olga', 's.t', \
+             'SELECT')"
+        )
+        .await,
+        "f"
+    );
+    assert_eq!(
+        value(
+            &root,
+            "SELECT has_table_privilege('olga', 's.t', 'SELECT') AND pg_has_role('member', \
+             'olga', 'MEMBER')"
+        )
+        .await,
+        "t"
+    );
     let acl = value(&root, "SELECT relacl FROM pg_class WHERE relname = 'over_v'").await;
     assert_eq!(acl, "{olga=rawd/olga,nobody=r/olga}");
-    let grants = "SELECT grantee, privilege_type FROM information_schema.role_table_grants WHERE table_name = 'over_v' AND grantee = 'nobody'";
+    let grants = "SELECT grantee, privilege_type FROM information_schema.role_table_grants WHERE \
+                  table_name = 'over_v' AND grantee = 'nobody'";
     assert_eq!(rows(&root, grants).await, [["nobody", "SELECT"]]);
     // A user who may not log in is refused, and a dropped user has no privileges.
     run(&root, "ALTER USER \"all\" NOLOGIN").await;

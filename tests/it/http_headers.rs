@@ -11,7 +11,12 @@ async fn an_idempotency_key_deduplicates_requests() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
-    run(&client, "CREATE TABLE t (id INT, name TEXT); CREATE MATERIALIZED VIEW n AS SELECT count(*) AS n FROM t").await;
+    run(
+        &client,
+        "CREATE TABLE t (id INT, name TEXT); CREATE MATERIALIZED VIEW n AS SELECT count(*) AS n \
+         FROM t",
+    )
+    .await;
     let body = json!([{"id": 1, "name": "a"}, {"id": 2}]);
     let send = |key: &str, body: &Value| {
         let answer =
@@ -105,7 +110,12 @@ async fn responses_follow_the_prefer_header() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
-    run(&client, "CREATE TABLE t (id INT PRIMARY KEY); INSERT INTO t SELECT i FROM generate_series(1, 1000) i").await;
+    run(
+        &client,
+        "CREATE TABLE t (id INT PRIMARY KEY); INSERT INTO t SELECT i FROM generate_series(1, \
+         1000) i",
+    )
+    .await;
     let view = |name: &str| json!({"name": name, "query": "SELECT count(*) AS n FROM t"});
     let made = request_with(
         &server.http,

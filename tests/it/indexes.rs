@@ -7,10 +7,16 @@ async fn indexes_answer_as_their_tables_do() {
     let dir = tempfile::tempdir().expect("a folder");
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
-    run(&client, "CREATE TABLE t (id int PRIMARY KEY, a int, b text, c int); CREATE TABLE loose (a int, b text)").await;
     run(
         &client,
-        "INSERT INTO t SELECT g, g % 100, 'b' || g % 7, g FROM generate_series(1, 5000) g; INSERT INTO t VALUES (0, NULL, NULL, 0)",
+        "CREATE TABLE t (id int PRIMARY KEY, a int, b text, c int); CREATE TABLE loose (a int, b \
+         text)",
+    )
+    .await;
+    run(
+        &client,
+        "INSERT INTO t SELECT g, g % 100, 'b' || g % 7, g FROM generate_series(1, 5000) g; INSERT \
+         INTO t VALUES (0, NULL, NULL, 0)",
     )
     .await;
     run(&client, "INSERT INTO loose SELECT a, b FROM t").await;
@@ -20,7 +26,8 @@ async fn indexes_answer_as_their_tables_do() {
         "SELECT count(*) FROM t WHERE a IN (1, 2, 3) AND c > 2500",
         "SELECT count(*) FROM t WHERE a IS NULL",
         "SELECT count(*) FROM t WHERE a = 1 OR b = 'b1'",
-        "SELECT t.id, u.id FROM t JOIN t u ON u.a = t.a WHERE t.a = 7 AND u.id < 200 AND t.id < 200 ORDER BY 1, 2",
+        "SELECT t.id, u.id FROM t JOIN t u ON u.a = t.a WHERE t.a = 7 AND u.id < 200 AND t.id < \
+         200 ORDER BY 1, 2",
         "SELECT a, b FROM loose WHERE a = 42 ORDER BY b",
         "SELECT * FROM t WHERE a = 42 AND id = 142",
     ];
@@ -28,7 +35,12 @@ async fn indexes_answer_as_their_tables_do() {
     for query in queries {
         before.push(rows(&client, query).await);
     }
-    run(&client, "CREATE INDEX ON t (a); CREATE INDEX t_b ON t USING btree (b DESC, a); CREATE INDEX IF NOT EXISTS t_b ON t (b); CREATE INDEX l ON loose (a)").await;
+    run(
+        &client,
+        "CREATE INDEX ON t (a); CREATE INDEX t_b ON t USING btree (b DESC, a); CREATE INDEX IF \
+         NOT EXISTS t_b ON t (b); CREATE INDEX l ON loose (a)",
+    )
+    .await;
     for (query, before) in queries.iter().zip(&before) {
         assert_eq!(rows(&client, query).await, *before, "{query}");
     }
@@ -47,7 +59,12 @@ async fn indexes_answer_as_their_tables_do() {
     assert_eq!(defined.len(), 3);
 
     // Changes are seen at once; those of a block, too.
-    run(&client, "UPDATE t SET a = 1000 WHERE a = 42; DELETE FROM t WHERE a = 41; INSERT INTO loose VALUES (1000, 'x')").await;
+    run(
+        &client,
+        "UPDATE t SET a = 1000 WHERE a = 42; DELETE FROM t WHERE a = 41; INSERT INTO loose VALUES \
+         (1000, 'x')",
+    )
+    .await;
     assert_eq!(value(&client, "SELECT count(*) FROM t WHERE a = 1000").await, "50");
     assert_eq!(value(&client, "SELECT count(*) FROM t WHERE a = 41").await, "0");
     assert_eq!(value(&client, "SELECT b FROM loose WHERE a = 1000").await, "x");
@@ -58,7 +75,12 @@ async fn indexes_answer_as_their_tables_do() {
     assert_eq!(value(&client, "SELECT count(*) FROM t WHERE a = 1001").await, "0");
 
     // They follow their tables.
-    run(&client, "ALTER TABLE t ADD d int DEFAULT 9; ALTER TABLE t RENAME a TO aa; ALTER TABLE t RENAME TO t2").await;
+    run(
+        &client,
+        "ALTER TABLE t ADD d int DEFAULT 9; ALTER TABLE t RENAME a TO aa; ALTER TABLE t RENAME TO \
+         t2",
+    )
+    .await;
     assert_eq!(value(&client, "SELECT sum(d) FROM t2 WHERE aa = 1000").await, "450");
     run(&client, "ALTER TABLE t2 DROP COLUMN b").await;
     assert_eq!(

@@ -1,4 +1,5 @@
-//! Long INSERTs of constants take a fast path. It must write the same rows and raise the same errors as the general one.
+//! Long INSERTs of constants take a fast path. It must write the same rows and raise the same
+//! errors as the general one.
 
 use crate::harness::{TestServer, rows, run};
 use tokio_postgres::Client;
@@ -100,7 +101,12 @@ async fn a_hundred_thousand_rows_in_one_statement() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
-    run(&client, "CREATE TABLE t (id INT PRIMARY KEY, name VARCHAR DEFAULT 'nobody', n BIGINT GENERATED ALWAYS AS IDENTITY, twice INT GENERATED ALWAYS AS (id * 2) STORED)").await;
+    run(
+        &client,
+        "CREATE TABLE t (id INT PRIMARY KEY, name VARCHAR DEFAULT 'nobody', n BIGINT GENERATED \
+         ALWAYS AS IDENTITY, twice INT GENERATED ALWAYS AS (id * 2) STORED)",
+    )
+    .await;
     let values = |width: usize| {
         (0..100_000)
             .map(|i| format!("({i}{})", ", 'x'".repeat(width - 1)))
@@ -135,7 +141,12 @@ async fn idle_tables_accept_writes_after_the_view_that_joined_them_is_dropped() 
     let dir = tempfile::tempdir().unwrap();
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
-    run(&client, "SET statement_timeout = '60s'; CREATE TABLE a (x int); CREATE TABLE b (x int); CREATE TABLE c (x int)").await;
+    run(
+        &client,
+        "SET statement_timeout = '60s'; CREATE TABLE a (x int); CREATE TABLE b (x int); CREATE \
+         TABLE c (x int)",
+    )
+    .await;
     for order in [["a", "b", "c"], ["c", "b", "a"], ["b", "a", "c"]] {
         run(
             &client,

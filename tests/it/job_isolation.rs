@@ -7,7 +7,8 @@ use std::net::TcpListener;
 use std::time::{Duration, Instant};
 use tokio_postgres::Client;
 
-/// Rows are due on a fixed schedule, so a late row does not delay the next. Slow machines must sustain this rate too.
+/// Rows are due on a fixed schedule, so a late row does not delay the next. Slow machines must
+/// sustain this rate too.
 const PACE: Duration = Duration::from_millis(50);
 
 /// Accepts connections and reads from them, but never responds.
@@ -24,7 +25,8 @@ fn silent_listener() -> u16 {
     port
 }
 
-/// How long it takes from the moment at which a row is due until the view shows it: 99th percentile over `count` rows.
+/// How long it takes from the moment at which a row is due until the view shows it: 99th percentile
+/// over `count` rows.
 async fn freshness(client: &Client, table: &str, view: &str, first: i64, count: i64) -> Duration {
     let start = Instant::now();
     let mut ages = Vec::new();
@@ -74,12 +76,13 @@ async fn failing_jobs_do_not_delay_others() {
     run(&client, "CREATE MATERIALIZED VIEW broken AS SELECT v, count(*) AS n FROM t GROUP BY v")
         .await;
     let sink = format!(
-        "CREATE SINK unheard FROM t WITH (connector = 'http', url = 'http://127.0.0.1:{silent}/') FORMAT DEBEZIUM ENCODE JSON"
+        "CREATE SINK unheard FROM t WITH (connector = 'http', url = 'http://127.0.0.1:{silent}/') \
+         FORMAT DEBEZIUM ENCODE JSON"
     );
     run(&client, &sink).await;
     let source = format!(
-        "CREATE TABLE hanging (a BIGINT) WITH (connector = 'kafka', topic = 'events', properties.bootstrap.server = '127.0.0.1:{}') \
-         FORMAT PLAIN ENCODE JSON",
+        "CREATE TABLE hanging (a BIGINT) WITH (connector = 'kafka', topic = 'events', \
+         properties.bootstrap.server = '127.0.0.1:{}') FORMAT PLAIN ENCODE JSON",
         broker.port
     );
     run(&client, &source).await;
@@ -102,7 +105,8 @@ async fn failing_jobs_do_not_delay_others() {
     let (alone, beside) = tokio::join!(both(&healthy, 1, count), both(&server, 1, count));
     broker.hold(false);
     println!(
-        "99 of 100 rows are seen after (sibling, unrelated): alone {alone:?}, beside broken jobs {beside:?}"
+        "99 of 100 rows are seen after (sibling, unrelated): alone {alone:?}, beside broken jobs \
+         {beside:?}"
     );
 
     let status =

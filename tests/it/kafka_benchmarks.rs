@@ -1,4 +1,5 @@
-//! CPU cost and latency of reading JSON from Kafka: `cargo test --release --workspace --test it -- --ignored --nocapture kafka_benchmarks`.
+//! CPU cost and latency of reading JSON from Kafka: `cargo test --release --workspace --test it --
+//! --ignored --nocapture kafka_benchmarks`.
 
 use crate::harness::broker::KafkaBroker;
 use crate::harness::{TestServer, rows, run};
@@ -50,24 +51,34 @@ async fn rates_from_kafka() {
     broker.produce_pairs("auction", (0..BIDS / 15).map(auction));
     let from = |topic: &str| {
         format!(
-            "WITH (connector = 'kafka', topic = '{topic}', properties.bootstrap.server = '127.0.0.1:{}') FORMAT PLAIN ENCODE JSON",
+            "WITH (connector = 'kafka', topic = '{topic}', properties.bootstrap.server = \
+             '127.0.0.1:{}') FORMAT PLAIN ENCODE JSON",
             broker.port
         )
     };
     let sources = [
         format!(
-            "CREATE SOURCE bid (auction BIGINT, bidder BIGINT, price BIGINT, channel VARCHAR, date_time TIMESTAMP) {}",
+            "CREATE SOURCE bid (auction BIGINT, bidder BIGINT, price BIGINT, channel VARCHAR, \
+             date_time TIMESTAMP) {}",
             from("bid")
         ),
         format!(
-            "CREATE SOURCE auction (id BIGINT, date_time TIMESTAMP, expires TIMESTAMP, category BIGINT) {}",
+            "CREATE SOURCE auction (id BIGINT, date_time TIMESTAMP, expires TIMESTAMP, category \
+             BIGINT) {}",
             from("auction")
         ),
     ];
-    let q4 = "SELECT category, avg(final) AS average FROM (SELECT max(b.price) AS final, a.category FROM auction a JOIN bid b ON a.id = b.auction \
-              WHERE b.date_time BETWEEN a.date_time AND a.expires GROUP BY a.id, a.category) q GROUP BY category";
+    let q4 = "SELECT category, avg(final) AS average FROM (SELECT max(b.price) AS final, \
+              a.category FROM auction a JOIN bid b ON a.id = b.auction WHERE b.date_time BETWEEN \
+              a.date_time AND a.expires GROUP BY a.id, a.category) q GROUP BY category";
     let queries = [
-        ("q0", "CREATE SINK r AS SELECT auction, bidder, price, date_time FROM bid WITH (connector = 'blackhole')".to_owned(), BIDS),
+        (
+            "q0",
+            "CREATE SINK r AS SELECT auction, bidder, price, date_time FROM bid WITH (connector = \
+             'blackhole')"
+                .to_owned(),
+            BIDS,
+        ),
         ("q4", format!("CREATE SINK r AS {q4} WITH (connector = 'blackhole')"), BIDS + BIDS / 15),
     ];
     for (name, create, events) in queries {
@@ -108,11 +119,19 @@ async fn age_of_rows_from_kafka() {
     let port = broker.port;
     run(
         &client,
-        &format!("CREATE SOURCE bid (bidder BIGINT, price BIGINT, extra BIGINT) WITH (connector = 'kafka', topic = 'bid', properties.bootstrap.server = '127.0.0.1:{port}') FORMAT PLAIN ENCODE JSON"),
+        &format!(
+            "CREATE SOURCE bid (bidder BIGINT, price BIGINT, extra BIGINT) WITH (connector = \
+             'kafka', topic = 'bid', properties.bootstrap.server = '127.0.0.1:{port}') FORMAT \
+             PLAIN ENCODE JSON"
+        ),
     )
     .await;
-    run(&client, "CREATE MATERIALIZED VIEW v AS SELECT extra % 4 AS part, count(*) AS n, max(extra) AS newest FROM bid GROUP BY extra % 4")
-        .await;
+    run(
+        &client,
+        "CREATE MATERIALIZED VIEW v AS SELECT extra % 4 AS part, count(*) AS n, max(extra) AS \
+         newest FROM bid GROUP BY extra % 4",
+    )
+    .await;
     let start = Instant::now();
     const SECONDS: u64 = 15;
     let producer = {

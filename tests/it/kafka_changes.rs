@@ -1,4 +1,5 @@
-//! Topics of changes into keyed tables: updates, deletes, tombstones and changed keys, in JSON and Avro, equal to a model.
+//! Topics of changes into keyed tables: updates, deletes, tombstones and changed keys, in JSON and
+//! Avro, equal to a model.
 
 use crate::harness::broker::KafkaBroker;
 use crate::harness::schema_registry::MockSchemaRegistry;
@@ -142,7 +143,8 @@ async fn a_changelog_topic_reproduces_its_table() {
     let avro = |password: &str| {
         format!(
             "CREATE TABLE avro (*, PRIMARY KEY (id)) {} FORMAT DEBEZIUM ENCODE AVRO \
-             (schema.registry = '{}', schema.registry.username = 'user', schema.registry.password = {password})",
+             (schema.registry = '{}', schema.registry.username = 'user', schema.registry.password \
+             = {password})",
             with("avro"),
             registry.url
         )
@@ -150,7 +152,12 @@ async fn a_changelog_topic_reproduces_its_table() {
     let (state, message) = refused(&client, &avro("'wrong'")).await;
     assert!(state == "08001" && message.contains("who are you?"), "{state} {message}");
     run(&client, &avro("SECRET registry_password")).await;
-    run(&client, "CREATE MATERIALIZED VIEW sums AS SELECT a.name, sum(a.amount + j.amount) AS s FROM avro a JOIN json j ON a.id = j.id GROUP BY a.name").await;
+    run(
+        &client,
+        "CREATE MATERIALIZED VIEW sums AS SELECT a.name, sum(a.amount + j.amount) AS s FROM avro \
+         a JOIN json j ON a.id = j.id GROUP BY a.name",
+    )
+    .await;
 
     let mut random = SmallRng::seed_from_u64(5);
     let mut tables = [BTreeMap::new(), BTreeMap::new()];
@@ -183,7 +190,8 @@ async fn a_changelog_topic_reproduces_its_table() {
         )
         .await;
     }
-    let sums = "SELECT name, s FROM sums EXCEPT SELECT a.name, sum(a.amount + j.amount) FROM avro a JOIN json j ON a.id = j.id GROUP BY a.name";
+    let sums = "SELECT name, s FROM sums EXCEPT SELECT a.name, sum(a.amount + j.amount) FROM avro \
+                a JOIN json j ON a.id = j.id GROUP BY a.name";
     until(&client, sums, |r| r.is_empty()).await;
     assert_eq!(rows(&client, "SELECT count(*) FROM eddy_catalog.errors").await, [["0"]]);
     let shown = rows(&client, "SELECT definition FROM eddy_catalog.jobs WHERE name = 'avro'").await;

@@ -1,6 +1,8 @@
-//! Kafka to Kafka through a join and an aggregate, while broker and server restart. The output topic must equal a model.
+//! Kafka to Kafka through a join and an aggregate, while broker and server restart. The output
+//! topic must equal a model.
 //!
-//! `EDDYLINE_KAFKA_MESSAGES` sets the count (nightly: 10 million). With `EDDYLINE_POSTGRES` that server computes the answer too.
+//! `EDDYLINE_KAFKA_MESSAGES` sets the count (nightly: 10 million). With `EDDYLINE_POSTGRES` that
+//! server computes the answer too.
 
 use crate::harness::broker::KafkaBroker;
 use crate::harness::{TestServer, nightly, run, until};
@@ -56,13 +58,15 @@ async fn a_topic_of_sums_is_right_whatever_is_restarted() {
     .await;
     let port = broker.port;
     let source = format!(
-        "CREATE SOURCE orders (id BIGINT, customer BIGINT, amount NUMERIC(12, 2)) \
-         WITH (connector = 'kafka', topic = 'orders', properties.bootstrap.server = '127.0.0.1:{port}') FORMAT PLAIN ENCODE JSON"
+        "CREATE SOURCE orders (id BIGINT, customer BIGINT, amount NUMERIC(12, 2)) WITH (connector \
+         = 'kafka', topic = 'orders', properties.bootstrap.server = '127.0.0.1:{port}') FORMAT \
+         PLAIN ENCODE JSON"
     );
     run(&client, &source).await;
     let sink = format!(
-        "CREATE SINK sums AS SELECT c.city, count(*) AS n, sum(o.amount) AS total, max(o.id) AS newest FROM orders o JOIN customers c ON c.id = o.customer \
-         GROUP BY c.city WITH (connector = 'kafka', topic = 'sums', topic.create = 'true', topic.partitions = 4, \
+        "CREATE SINK sums AS SELECT c.city, count(*) AS n, sum(o.amount) AS total, max(o.id) AS \
+         newest FROM orders o JOIN customers c ON c.id = o.customer GROUP BY c.city WITH \
+         (connector = 'kafka', topic = 'sums', topic.create = 'true', topic.partitions = 4, \
          properties.bootstrap.server = '127.0.0.1:{port}') FORMAT UPSERT ENCODE JSON"
     );
     run(&client, &sink).await;
@@ -114,8 +118,10 @@ async fn a_topic_of_sums_is_right_whatever_is_restarted() {
             tokio_postgres::connect(&postgres, tokio_postgres::NoTls).await.expect("a PostgreSQL");
         tokio::spawn(connection);
         let query = format!(
-            "SELECT c.id % {CITIES}, count(*), (sum(amount) * 100)::bigint, max(o.id) FROM (SELECT i AS id, i * 7919 % {CUSTOMERS} AS customer, \
-             (i * 31 % 100000)::numeric / 100 AS amount FROM generate_series(0::bigint, {}) i) o JOIN generate_series(0::bigint, {}) c(id) ON c.id = o.customer GROUP BY 1",
+            "SELECT c.id % {CITIES}, count(*), (sum(amount) * 100)::bigint, max(o.id) FROM \
+             (SELECT i AS id, i * 7919 % {CUSTOMERS} AS customer, (i * 31 % 100000)::numeric / \
+             100 AS amount FROM generate_series(0::bigint, {}) i) o JOIN \
+             generate_series(0::bigint, {}) c(id) ON c.id = o.customer GROUP BY 1",
             count - 1,
             CUSTOMERS - 1
         );

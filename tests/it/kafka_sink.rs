@@ -8,8 +8,8 @@ use std::time::Duration;
 
 fn sink(name: &str, from: &str, port: u16, rest: &str) -> String {
     format!(
-        "CREATE SINK {name} {from} WITH (connector = 'kafka', topic = '{name}', topic.create = 'true', topic.partitions = 3, \
-         properties.bootstrap.server = '127.0.0.1:{port}') {rest}"
+        "CREATE SINK {name} {from} WITH (connector = 'kafka', topic = '{name}', topic.create = \
+         'true', topic.partitions = 3, properties.bootstrap.server = '127.0.0.1:{port}') {rest}"
     )
 }
 

@@ -25,8 +25,9 @@ async fn every_message_counts_once() {
     let mut client = server.connect().await;
     let source = |topic: &str, port: u16| {
         format!(
-            "CREATE SOURCE {topic} (id BIGINT, amount NUMERIC(10, 2)) WITH (connector = 'kafka', topic = '{topic}', \
-             properties.bootstrap.server = '127.0.0.1:{port}') FORMAT PLAIN ENCODE JSON"
+            "CREATE SOURCE {topic} (id BIGINT, amount NUMERIC(10, 2)) WITH (connector = 'kafka', \
+             topic = '{topic}', properties.bootstrap.server = '127.0.0.1:{port}') FORMAT PLAIN \
+             ENCODE JSON"
         )
     };
     let (state, message) = refused(&client, &source("nothing", broker.port)).await;
@@ -43,8 +44,12 @@ async fn every_message_counts_once() {
         " INCLUDE KEY AS k INCLUDE offset INCLUDE PARTITION AS p INCLUDE TIMESTAMP AS at WITH",
     );
     run(&client, &parts).await;
-    run(&client, "CREATE MATERIALIZED VIEW totals AS SELECT count(*) AS n, count(DISTINCT id) AS ids, sum(amount) AS total FROM orders")
-        .await;
+    run(
+        &client,
+        "CREATE MATERIALIZED VIEW totals AS SELECT count(*) AS n, count(DISTINCT id) AS ids, \
+         sum(amount) AS total FROM orders",
+    )
+    .await;
     for part in 1..4 {
         broker.produce("orders", (part * 20_000..(part + 1) * 20_000).map(order));
         server.kill_hard();
@@ -66,11 +71,14 @@ async fn every_message_counts_once() {
         format!("{}.{:02}", cents / 100, cents % 100),
     ];
     until(&client, "SELECT * FROM totals", |r| r == [wanted.clone()]).await;
-    let errors = "SELECT count(DISTINCT source_position) FROM eddy_catalog.errors WHERE kind = 'decode' AND message LIKE '%or so%'";
+    let errors = "SELECT count(DISTINCT source_position) FROM eddy_catalog.errors WHERE kind = \
+                  'decode' AND message LIKE '%or so%'";
     until(&client, errors, |r| r == [["10"]]).await;
 
-    // Each message is where it says, and keys are those of the producer: numbers from 0 in every call.
-    let places = "SELECT count(DISTINCT p::text || ' ' || _message_offset::text), count(*) FILTER (WHERE k = '19999'), min(at) > '2020-01-01' FROM parts";
+    // Each message is where it says, and keys are those of the producer: numbers from 0 in every
+    // call.
+    let places = "SELECT count(DISTINCT p::text || ' ' || _message_offset::text), count(*) FILTER \
+                  (WHERE k = '19999'), min(at) > '2020-01-01' FROM parts";
     until(&client, places, |r| r == [[good.len().to_string(), "5".into(), "t".into()]]).await;
 
     // A recreated topic is a new topic.
@@ -81,7 +89,12 @@ async fn every_message_counts_once() {
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
     until(&client, "SELECT n FROM totals", |r| r == [[(good.len() + 9).to_string()]]).await;
-    let gaps = rows(&client, "SELECT count(*) > 0 FROM eddy_catalog.errors WHERE kind = 'source' AND message LIKE '%was recreated%'").await;
+    let gaps = rows(
+        &client,
+        "SELECT count(*) > 0 FROM eddy_catalog.errors WHERE kind = 'source' AND message LIKE \
+         '%was recreated%'",
+    )
+    .await;
     assert_eq!(gaps, [["t"]]);
 
     // End offsets are fetched periodically and reported with the rows.
@@ -127,8 +140,9 @@ async fn sources_are_throttled_repaired_and_stopped() {
     let client = server.connect().await;
     let table = |name: &str, more: &str| {
         format!(
-            "CREATE TABLE {name} (id BIGINT PRIMARY KEY, temp DOUBLE PRECISION) INCLUDE HEADER 'Trace' VARCHAR AS trace \
-             WITH (connector = 'kafka', topic = 'readings', properties.bootstrap.server = '127.0.0.1:{}'{more}) FORMAT PLAIN ENCODE JSON",
+            "CREATE TABLE {name} (id BIGINT PRIMARY KEY, temp DOUBLE PRECISION) INCLUDE HEADER \
+             'Trace' VARCHAR AS trace WITH (connector = 'kafka', topic = 'readings', \
+             properties.bootstrap.server = '127.0.0.1:{}'{more}) FORMAT PLAIN ENCODE JSON",
             broker.port
         )
     };
@@ -166,9 +180,12 @@ async fn sources_are_throttled_repaired_and_stopped() {
 
     // A source that must not skip messages stops and reports why.
     let _ = client.batch_execute(&table("strict", ", on_error = 'stop'")).await;
-    until(&client, "SELECT count(*) FROM eddy_catalog.jobs WHERE name = 'strict' AND reason LIKE '%a record cannot be read%hot%'", |r| {
-        r == [["1"]]
-    })
+    until(
+        &client,
+        "SELECT count(*) FROM eddy_catalog.jobs WHERE name = 'strict' AND reason LIKE '%a record \
+         cannot be read%hot%'",
+        |r| r == [["1"]],
+    )
     .await;
     assert_eq!(rows(&client, "SELECT count(*) FROM held").await, [["19"]]);
     run(&client, "DROP TABLE strict").await;

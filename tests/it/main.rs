@@ -1,6 +1,7 @@
 //! End-to-end tests of the real binary, through its public interfaces.
 //!
-//! One test program with modules, since each program that links the planner costs seconds of linking.
+//! One test program with modules, since each program that links the planner costs seconds of
+//! linking.
 
 #![recursion_limit = "256"]
 #![allow(

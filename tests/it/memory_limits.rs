@@ -1,4 +1,5 @@
-//! Statements that expand their input stream within `--memory-limit`, or fail with 53200. The tests check the server's peak resident size.
+//! Statements that expand their input stream within `--memory-limit`, or fail with 53200. The tests
+//! check the server's peak resident size.
 
 use crate::harness::cluster::{TestCluster, connect};
 use crate::harness::{TestServer, error_text, refused, rows, run, run_with_retries, until, value};
@@ -7,7 +8,8 @@ use tokio_postgres::Client;
 
 const LIMIT_MIB: u64 = 512;
 
-const TABLE: &str = "CREATE TABLE t (id INT PRIMARY KEY, n INT); INSERT INTO t SELECT g, 200000 FROM generate_series(1, 4000) g";
+const TABLE: &str = "CREATE TABLE t (id INT PRIMARY KEY, n INT); INSERT INTO t SELECT g, 200000 \
+                     FROM generate_series(1, 4000) g";
 
 fn assert_peak_within_limit(pid: u32, after: &str) {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("the server runs");
@@ -65,12 +67,14 @@ async fn views_stream_what_they_do_not_keep() {
         ),
         ("SELECT sum(octet_length(repeat('x', n))) FROM t", "800000000"),
         (
-            "SELECT sum(octet_length(substr(x, id))) FROM t JOIN (SELECT n, repeat('x', n) AS x FROM t WHERE id = 1) s USING (n)",
+            "SELECT sum(octet_length(substr(x, id))) FROM t JOIN (SELECT n, repeat('x', n) AS x \
+             FROM t WHERE id = 1) s USING (n)",
             "792002000",
         ),
         ("SELECT count(*) FROM t WHERE lpad('y', n, 'x') LIKE '%y'", "4000"),
         (
-            "SELECT sum(octet_length(substr(x, g))) FROM (SELECT repeat('x', n) AS x FROM t WHERE id = 1) s, generate_series(1, 4000) g",
+            "SELECT sum(octet_length(substr(x, g))) FROM (SELECT repeat('x', n) AS x FROM t WHERE \
+             id = 1) s, generate_series(1, 4000) g",
             "792002000",
         ),
     ] {
@@ -99,8 +103,12 @@ async fn a_view_that_cannot_hold_its_rows_fails_alone() {
     }
     let limited = LimitedServer::start().await;
     // A view that exists is quarantined, and its table takes writes.
-    run(&limited.client, "CREATE TABLE u (id INT PRIMARY KEY, n INT); CREATE MATERIALIZED VIEW v AS SELECT id, repeat('x', n) FROM u")
-        .await;
+    run(
+        &limited.client,
+        "CREATE TABLE u (id INT PRIMARY KEY, n INT); CREATE MATERIALIZED VIEW v AS SELECT id, \
+         repeat('x', n) FROM u",
+    )
+    .await;
     run(&limited.client, "INSERT INTO u SELECT * FROM t").await;
     let reason = "SELECT reason FROM eddy_catalog.jobs WHERE name = 'v'";
     until(&limited.client, reason, |found| found[0][0].contains("out of memory")).await;
@@ -131,7 +139,12 @@ async fn a_join_that_multiplies_a_wide_row_is_refused() {
         "JOIN b FOR SYSTEM_TIME AS OF PROCTIME() ON t.n = b.n",
     ] {
         let limited = LimitedServer::start().await;
-        run(&limited.client, "CREATE TABLE b (n INT PRIMARY KEY, s TEXT); INSERT INTO b VALUES (200000, repeat('x', 500000))").await;
+        run(
+            &limited.client,
+            "CREATE TABLE b (n INT PRIMARY KEY, s TEXT); INSERT INTO b VALUES (200000, \
+             repeat('x', 500000))",
+        )
+        .await;
         assert_eq!(
             refused(
                 &limited.client,
@@ -150,12 +163,26 @@ async fn a_join_that_multiplies_a_wide_row_is_refused() {
 async fn ordinary_expansions_are_not_refused() {
     let limited = LimitedServer::start().await;
     let client = &limited.client;
-    run(client, "CREATE TABLE e (id INT PRIMARY KEY, n INT); CREATE MATERIALIZED VIEW g AS SELECT id, x FROM e, generate_series(1, n) x")
-        .await;
+    run(
+        client,
+        "CREATE TABLE e (id INT PRIMARY KEY, n INT); CREATE MATERIALIZED VIEW g AS SELECT id, x \
+         FROM e, generate_series(1, n) x",
+    )
+    .await;
     run(client, "INSERT INTO e SELECT g, 1000 FROM generate_series(1, 3000) g").await;
     assert_eq!(value(client, "SELECT count(*) FROM g").await, "3000000");
-    run(client, "DROP TABLE e CASCADE; CREATE TABLE facts AS SELECT g AS id, 1 AS k FROM generate_series(1, 80000) g").await;
-    run(client, "CREATE TABLE dim (k INT PRIMARY KEY, s TEXT); INSERT INTO dim VALUES (1, repeat('a', 1000))").await;
+    run(
+        client,
+        "DROP TABLE e CASCADE; CREATE TABLE facts AS SELECT g AS id, 1 AS k FROM \
+         generate_series(1, 80000) g",
+    )
+    .await;
+    run(
+        client,
+        "CREATE TABLE dim (k INT PRIMARY KEY, s TEXT); INSERT INTO dim VALUES (1, repeat('a', \
+         1000))",
+    )
+    .await;
     run(client, "CREATE MATERIALIZED VIEW j AS SELECT id, s FROM facts JOIN dim USING (k)").await;
     run(client, "UPDATE dim SET s = repeat('c', 2000)").await;
     assert_eq!(value(client, "SELECT count(*) FROM j WHERE s LIKE 'c%'").await, "80000");
@@ -166,7 +193,8 @@ async fn ordinary_expansions_are_not_refused() {
 #[cfg_attr(debug_assertions, ignore = "needs a release build")]
 async fn split_chunks_keep_their_rows_and_errors() {
     let limited = LimitedServer::start().await;
-    let query = "SELECT id % 3 AS k, count(x), sum(octet_length(x)) FROM (SELECT id, repeat('x', n / (id % 100)) AS x FROM t) s GROUP BY ROLLUP (1)";
+    let query = "SELECT id % 3 AS k, count(x), sum(octet_length(x)) FROM (SELECT id, repeat('x', \
+                 n / (id % 100)) AS x FROM t) s GROUP BY ROLLUP (1)";
     run(&limited.client, &format!("CREATE MATERIALIZED VIEW v AS {query}")).await;
     limited.gives("SELECT count FROM v WHERE k IS NULL", "3960").await;
     run(&limited.client, "DELETE FROM t WHERE id % 100 = 0 OR id % 7 = 0").await;
@@ -176,7 +204,11 @@ async fn split_chunks_keep_their_rows_and_errors() {
     );
     // Beyond the fixed limit of an array, a series is an error of its row.
     limited
-        .gives("CREATE MATERIALIZED VIEW w AS SELECT generate_series(1, n * 9000::bigint) FROM t WHERE id = 1; SELECT count(*) FROM w", "0")
+        .gives(
+            "CREATE MATERIALIZED VIEW w AS SELECT generate_series(1, n * 9000::bigint) FROM t \
+             WHERE id = 1; SELECT count(*) FROM w",
+            "0",
+        )
         .await;
 }
 
@@ -186,18 +218,43 @@ async fn queries_stream_large_values() {
     let limited = LimitedServer::start().await;
     let wide = "(SELECT id, repeat('x', n) || id AS x FROM t) s";
     for (sql, expected) in [
-        ("SELECT count(*) FROM t, generate_series(1::bigint, n) WHERE id <= 400".to_owned(), "80000000"),
-        ("SELECT max(g) FROM (SELECT generate_series(1, n * 1000000::bigint) g FROM t WHERE id = 1 LIMIT 3) s".into(), "3"),
+        (
+            "SELECT count(*) FROM t, generate_series(1::bigint, n) WHERE id <= 400".to_owned(),
+            "80000000",
+        ),
+        (
+            "SELECT max(g) FROM (SELECT generate_series(1, n * 1000000::bigint) g FROM t WHERE id \
+             = 1 LIMIT 3) s"
+                .into(),
+            "3",
+        ),
         ("SELECT sum(octet_length(repeat('x', n))) FROM t".into(), "800000000"),
         ("SELECT count(*) FROM t WHERE rpad('y', n, 'x') LIKE 'y%'".into(), "4000"),
-        ("SELECT sum(cardinality(array_fill(repeat('x', 20000), ARRAY[n / 20000]))) FROM t".into(), "40000"),
-        ("SELECT sum(octet_length(CASE WHEN id > 0 THEN repeat('x', 200000) END)) FROM t".into(), "800000000"),
-        ("SELECT sum(octet_length(substr(x, id))) FROM t, (SELECT repeat('x', n) AS x FROM t WHERE id = 1) s".into(), "792002000"),
         (
-            "SELECT sum(octet_length(substr(x, id))) FROM t JOIN (SELECT n, repeat('x', n) AS x FROM t WHERE id = 1) s USING (n)".into(),
+            "SELECT sum(cardinality(array_fill(repeat('x', 20000), ARRAY[n / 20000]))) FROM t"
+                .into(),
+            "40000",
+        ),
+        (
+            "SELECT sum(octet_length(CASE WHEN id > 0 THEN repeat('x', 200000) END)) FROM t".into(),
+            "800000000",
+        ),
+        (
+            "SELECT sum(octet_length(substr(x, id))) FROM t, (SELECT repeat('x', n) AS x FROM t \
+             WHERE id = 1) s"
+                .into(),
             "792002000",
         ),
-        (format!("SELECT right(x, 4) FROM (SELECT * FROM {wide} ORDER BY id DESC LIMIT 1) s"), "4000"),
+        (
+            "SELECT sum(octet_length(substr(x, id))) FROM t JOIN (SELECT n, repeat('x', n) AS x \
+             FROM t WHERE id = 1) s USING (n)"
+                .into(),
+            "792002000",
+        ),
+        (
+            format!("SELECT right(x, 4) FROM (SELECT * FROM {wide} ORDER BY id DESC LIMIT 1) s"),
+            "4000",
+        ),
     ] {
         limited.gives(&sql, expected).await;
     }
@@ -246,10 +303,21 @@ async fn large_results_stream() {
 #[cfg_attr(debug_assertions, ignore = "needs a release build")]
 async fn notifications_of_a_transaction_are_counted() {
     let limited = LimitedServer::start().await;
-    limited.refuses("BEGIN; SELECT count(pg_notify('c', repeat('x', 4000) || g)) FROM generate_series(1, 1000000) g").await;
+    limited
+        .refuses(
+            "BEGIN; SELECT count(pg_notify('c', repeat('x', 4000) || g)) FROM generate_series(1, \
+             1000000) g",
+        )
+        .await;
     // The rollback returns their memory, and equal ones count once.
     run(&limited.client, "ROLLBACK; BEGIN").await;
-    limited.gives("SELECT count(pg_notify('c', repeat('x', 4000) || g % 1000)) FROM generate_series(1, 50000) g", "50000").await;
+    limited
+        .gives(
+            "SELECT count(pg_notify('c', repeat('x', 4000) || g % 1000)) FROM generate_series(1, \
+             50000) g",
+            "50000",
+        )
+        .await;
     run(&limited.client, "COMMIT").await;
 }
 

@@ -1,4 +1,5 @@
-//! Nexmark through the whole engine, against checksums that another engine computed over the same events.
+//! Nexmark through the whole engine, against checksums that another engine computed over the same
+//! events.
 
 use crate::harness::{TestServer, rows, run, shared, until};
 use md5::{Digest, Md5};
@@ -11,17 +12,20 @@ const TABLES: [(&str, u64, &str); 3] = [
     (
         "person",
         2_000,
-        "id BIGINT, name VARCHAR, email_address VARCHAR, credit_card VARCHAR, city VARCHAR, state VARCHAR, date_time TIMESTAMP, extra VARCHAR",
+        "id BIGINT, name VARCHAR, email_address VARCHAR, credit_card VARCHAR, city VARCHAR, state \
+         VARCHAR, date_time TIMESTAMP, extra VARCHAR",
     ),
     (
         "auction",
         6_000,
-        "id BIGINT, item_name VARCHAR, description VARCHAR, initial_bid BIGINT, reserve BIGINT, date_time TIMESTAMP, expires TIMESTAMP, seller BIGINT, category BIGINT, extra VARCHAR",
+        "id BIGINT, item_name VARCHAR, description VARCHAR, initial_bid BIGINT, reserve BIGINT, \
+         date_time TIMESTAMP, expires TIMESTAMP, seller BIGINT, category BIGINT, extra VARCHAR",
     ),
     (
         "bid",
         92_000,
-        "auction BIGINT, bidder BIGINT, price BIGINT, channel VARCHAR, url VARCHAR, date_time TIMESTAMP, extra VARCHAR",
+        "auction BIGINT, bidder BIGINT, price BIGINT, channel VARCHAR, url VARCHAR, date_time \
+         TIMESTAMP, extra VARCHAR",
     ),
 ];
 
@@ -145,10 +149,18 @@ pub async fn all_queries(client: &Client) {
 async fn create_timed_inputs(client: &Client, events: u64) {
     for (table, _, columns) in TABLES {
         let options = format!(
-            "connector = 'nexmark', nexmark.table.type = '{table}', nexmark.event.num = '{events}', nexmark.split.num = '3'"
+            "connector = 'nexmark', nexmark.table.type = '{table}', nexmark.event.num = \
+             '{events}', nexmark.split.num = '3'"
         );
         let watermark = "WATERMARK FOR date_time AS date_time - INTERVAL '1 second'";
-        run(client, &format!("CREATE SOURCE {table} ({columns}, {watermark}) WITH ({options}) FORMAT PLAIN ENCODE NATIVE")).await;
+        run(
+            client,
+            &format!(
+                "CREATE SOURCE {table} ({columns}, {watermark}) WITH ({options}) FORMAT PLAIN \
+                 ENCODE NATIVE"
+            ),
+        )
+        .await;
     }
 }
 

@@ -1,4 +1,5 @@
-//! Clients that use as much CPU and memory as they can must not starve others, nor take the server past its memory limit.
+//! Clients that use as much CPU and memory as they can must not starve others, nor take the server
+//! past its memory limit.
 
 use crate::harness::{TestServer, nightly, run, value};
 use crate::passwords::login;
@@ -118,7 +119,8 @@ async fn greed(kind: LoadKind, number: usize, pg: String, http: String) -> std::
             let mut stream = TcpStream::connect(&http).await?;
             let size = 64 << 20;
             let head = format!(
-                "POST /v1/tables/other/rows HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\ncontent-length: {size}\r\n\r\n["
+                "POST /v1/tables/other/rows HTTP/1.1\r\nhost: localhost\r\ncontent-type: \
+                 application/json\r\ncontent-length: {size}\r\n\r\n["
             );
             stream.write_all(head.as_bytes()).await?;
             let rows = b"{\"id\":1},".repeat(100_000);
@@ -219,7 +221,8 @@ async fn heavy_clients_do_not_starve_others() {
     let time = Duration::from_secs(if nightly() { 20 } else { 3 });
     let quiet = sibling(&server, &client, time).await;
     println!("alone: inserts {:?}, reads {:?}, {} MiB", quiet.0, quiet.1, quiet.2);
-    // The load runs apart from the measuring client, on spare CPU time: real clients have their own machines.
+    // The load runs apart from the measuring client, on spare CPU time: real clients have their own
+    // machines.
     let others = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .on_thread_start(give_way)

@@ -31,11 +31,16 @@ async fn pages_have_every_row_once() {
     run(&client, "CREATE TABLE plain (v INT, s TEXT)").await;
     run(
         &client,
-        "INSERT INTO keyed SELECT i, nullif(i % 7, 3), nullif(repeat('x', i % 5), 'xx'), timestamp '2024-01-01' + i % 3 * interval '1 hour' \
-         FROM generate_series(1, 200) i",
+        "INSERT INTO keyed SELECT i, nullif(i % 7, 3), nullif(repeat('x', i % 5), 'xx'), \
+         timestamp '2024-01-01' + i % 3 * interval '1 hour' FROM generate_series(1, 200) i",
     )
     .await;
-    run(&client, "INSERT INTO plain SELECT nullif(i % 3, 1), nullif('é''\"' || i % 2, 'x') FROM generate_series(1, 100) i").await;
+    run(
+        &client,
+        "INSERT INTO plain SELECT nullif(i % 3, 1), nullif('é''\"' || i % 2, 'x') FROM \
+         generate_series(1, 100) i",
+    )
+    .await;
     run(&client, "CREATE VIEW shown AS SELECT v, count(*) AS n FROM keyed GROUP BY v").await;
     for (table, order, sql) in [
         ("keyed", "", "k"),
@@ -145,7 +150,8 @@ async fn filters_formats_round_trips_and_cors() {
     // CORS allows only the configured origins.
     let ask = |origin: &str, method: &str| {
         let mut socket = TcpStream::connect(&server.http).expect("connects");
-        let more = "access-control-request-method: POST\r\nsec-fetch-site: cross-site\r\nconnection: close";
+        let more = "access-control-request-method: POST\r\nsec-fetch-site: \
+                    cross-site\r\nconnection: close";
         write!(
             socket,
             "{method} /v1/tables HTTP/1.1\r\nhost: localhost\r\norigin: {origin}\r\n{more}\r\n\r\n"

@@ -40,7 +40,8 @@ pub async fn send(server: &TestServer, path: &str, headers: &str, body: &str) ->
     let mut stream = TcpStream::connect(&server.http).await.expect("connects");
     let length = body.len();
     let request = format!(
-        "POST {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: {length}\r\n{headers}\r\n{body}"
+        "POST {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Type: \
+         application/json\r\nContent-Length: {length}\r\n{headers}\r\n{body}"
     );
     stream.write_all(request.as_bytes()).await.expect("sent");
     let mut answer = String::new();
@@ -78,7 +79,8 @@ async fn the_first_password_enables_authentication() {
     let ann = login(&server, "ann", "it's").await.expect("the right password");
     assert_eq!(value(&ann, "SELECT current_user").await, "ann");
     run(&ann, "CREATE TABLE hers (k INT PRIMARY KEY)").await;
-    // A wrong password, a user without one and an unknown user get the same error after the same delay.
+    // A wrong password, a user without one and an unknown user get the same error after the same
+    // delay.
     for (user, password) in [("root", "Pencil"), ("ann", "pencil"), ("bob", "x"), ("nobody", "x")] {
         let start = Instant::now();
         assert_eq!(
@@ -195,7 +197,8 @@ async fn logins_and_changes_are_audited() {
     assert!(connect(url("ann", "wrong")).await.is_err());
     let ann = connect(url("ann", "rubber")).await.expect("ann comes in");
     assert_eq!(refused(&ann, "DROP TABLE t").await.0, "42501");
-    let events = "SELECT event, \"user\", sqlstate, coalesce(left(statement, 11), '') FROM eddy_catalog.audit ORDER BY time";
+    let events = "SELECT event, \"user\", sqlstate, coalesce(left(statement, 11), '') FROM \
+                  eddy_catalog.audit ORDER BY time";
     let line = |event: &str, user: &str, state: &str, text: &str| {
         [event, user, state, text].map(str::to_owned).to_vec()
     };

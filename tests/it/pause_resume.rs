@@ -22,8 +22,12 @@ async fn paused_sources_and_sinks_move_no_rows() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
-    run(&client, "CREATE SOURCE s (id BIGINT) WITH (connector = 'datagen', datagen.rows.per.second = '1000') FORMAT PLAIN ENCODE JSON")
-        .await;
+    run(
+        &client,
+        "CREATE SOURCE s (id BIGINT) WITH (connector = 'datagen', datagen.rows.per.second = \
+         '1000') FORMAT PLAIN ENCODE JSON",
+    )
+    .await;
     run(&client, "CREATE MATERIALIZED VIEW v AS SELECT count(*) AS n FROM s").await;
     const COUNT: &str = "SELECT n FROM v";
     wait_for_growth(&client, COUNT).await;
@@ -62,7 +66,12 @@ async fn paused_sources_and_sinks_move_no_rows() {
     .await;
 
     // A paused webhook asks its sender to retry.
-    run(&client, "CREATE TABLE hook (id INT) WITH (connector = 'webhook', signature.algorithm = 'none', signature.header = 'x-key', signature.secret = 'key') FORMAT PLAIN ENCODE JSON").await;
+    run(
+        &client,
+        "CREATE TABLE hook (id INT) WITH (connector = 'webhook', signature.algorithm = 'none', \
+         signature.header = 'x-key', signature.secret = 'key') FORMAT PLAIN ENCODE JSON",
+    )
+    .await;
     let send = || {
         request_with(
             &server.http,

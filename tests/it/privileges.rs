@@ -1,6 +1,8 @@
-//! Privileges hold at the time of use: through rebuilds, side outputs, defaults, view options and databases.
+//! Privileges hold at the time of use: through rebuilds, side outputs, defaults, view options and
+//! databases.
 //!
-//! The scripts in `tests/privileges` run on a standalone server and on a cluster. [`matrix`] covers every statement, route and catalog table.
+//! The scripts in `tests/privileges` run on a standalone server and on a cluster. [`matrix`] covers
+//! every statement, route and catalog table.
 
 mod matrix;
 
@@ -32,7 +34,8 @@ async fn answer(client: &Client, sql: &str) -> String {
     }
 }
 
-/// Runs lines of the form `role: statement [=> answer]`; with `~>` the answer is waited for, and a final `*` stands for any text. Returns those that differ.
+/// Runs lines of the form `role: statement [=> answer]`; with `~>` the answer is waited for, and a
+/// final `*` stands for any text. Returns those that differ.
 async fn run_script(client: &Client, path: &Path) -> Vec<String> {
     let mut wrong = Vec::new();
     for line in std::fs::read_to_string(path)
@@ -74,7 +77,12 @@ async fn run_scripts(client: &Client) {
         .collect();
     paths.sort();
     assert!(!paths.is_empty());
-    run(client, "CREATE ROLE u; CREATE ROLE v; CREATE SCHEMA u AUTHORIZATION u; CREATE SCHEMA v AUTHORIZATION v").await;
+    run(
+        client,
+        "CREATE ROLE u; CREATE ROLE v; CREATE SCHEMA u AUTHORIZATION u; CREATE SCHEMA v \
+         AUTHORIZATION v",
+    )
+    .await;
     let mut wrong = Vec::new();
     for path in paths {
         wrong.extend(run_script(client, &path).await);
@@ -128,7 +136,12 @@ async fn privileges_belong_to_one_database() {
         run(&root, sql).await;
     }
     let root_in_a = connect_to(&server, "root", "a").await.unwrap();
-    run(&root_in_a, "ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO u; GRANT CREATE ON SCHEMA public TO boss").await;
+    run(
+        &root_in_a,
+        "ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO u; GRANT CREATE ON SCHEMA public TO \
+         boss",
+    )
+    .await;
     server.kill_hard();
 
     let server = TestServer::start(dir.path());
@@ -147,8 +160,9 @@ async fn privileges_belong_to_one_database() {
             if database == "a" { "1" } else { "0" }
         );
     }
-    let sql = "SELECT datname, has_database_privilege('u', oid, 'CONNECT'), has_database_privilege('u', datname, 'CREATE'), datacl IS NULL \
-               FROM pg_database ORDER BY 1";
+    let sql = "SELECT datname, has_database_privilege('u', oid, 'CONNECT'), \
+               has_database_privilege('u', datname, 'CREATE'), datacl IS NULL FROM pg_database \
+               ORDER BY 1";
     assert_eq!(
         rows(&root, sql).await,
         [["a", "t", "t", "f"], ["b", "f", "f", "f"], ["dev", "t", "f", "t"]]
@@ -211,7 +225,8 @@ async fn an_option_without_effect_raises_a_warning() {
             &["security_invoker"],
         ),
         (
-            "CREATE MATERIALIZED VIEW m WITH (security_invoker = true, rate = 5) AS SELECT k FROM t",
+            "CREATE MATERIALIZED VIEW m WITH (security_invoker = true, rate = 5) AS SELECT k FROM \
+             t",
             &["rate", "security_invoker"],
         ),
         (
@@ -220,7 +235,8 @@ async fn an_option_without_effect_raises_a_warning() {
         ),
         ("CREATE VIEW b WITH (security_invoker = on, timezone = 'UTC') AS SELECT k FROM t", &[]),
         (
-            "CREATE TABLE log (ts timestamptz, WATERMARK FOR ts AS ts) APPEND ONLY WITH (retention_seconds = 60)",
+            "CREATE TABLE log (ts timestamptz, WATERMARK FOR ts AS ts) APPEND ONLY WITH \
+             (retention_seconds = 60)",
             &[],
         ),
     ] {

@@ -1,4 +1,5 @@
-//! A view whose operator fails is detached: its table's writers and its siblings' readers notice nothing, and its own readers are warned.
+//! A view whose operator fails is detached: its table's writers and its siblings' readers notice
+//! nothing, and its own readers are warned.
 
 use crate::harness::cluster::{TestCluster, connect};
 use crate::harness::http::request_with;

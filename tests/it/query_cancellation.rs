@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 use tokio_postgres::NoTls;
 
 /// Ten billion pairs.
-const HEAVY: &str = "SELECT count(*) FROM generate_series(1, 100000) a(x), generate_series(1, 100000) b(y) WHERE a.x % 7 <> b.y % 11 - 20";
+const HEAVY: &str = "SELECT count(*) FROM generate_series(1, 100000) a(x), generate_series(1, \
+                     100000) b(y) WHERE a.x % 7 <> b.y % 11 - 20";
 
 /// Runs a statement with a timeout of 500 ms, and returns its duration.
 async fn timed_out(client: &tokio_postgres::Client, sql: &str) -> Duration {
@@ -69,7 +70,8 @@ async fn heavy_queries_block_no_other_session_and_cancel_promptly() {
         "SELECT count(*) FROM t a, t b, t c",
         "INSERT INTO t SELECT x + 1000000, 0 FROM generate_series(1, 30000000) a(x)",
         "UPDATE t SET v = (SELECT count(*) FROM generate_series(1, 1000000) b(y) WHERE y > t.id)",
-        "DELETE FROM t WHERE id IN (SELECT x * y FROM generate_series(1, 100000) a(x), generate_series(1, 10000) b(y))",
+        "DELETE FROM t WHERE id IN (SELECT x * y FROM generate_series(1, 100000) a(x), \
+         generate_series(1, 10000) b(y))",
         "CREATE MATERIALIZED VIEW pairs AS SELECT a.v, count(*) AS n FROM t a, t b GROUP BY a.v",
     ];
     for sql in statements {

@@ -10,7 +10,8 @@ async fn a_source_resumes_at_its_offset() {
     let server = TestServer::start(dirs[0].path());
     let client = server.connect().await;
     let table = format!(
-        "CREATE TABLE strict (id INT) WITH (connector = 'file', path = '{}', on_error = 'stop') FORMAT PLAIN ENCODE JSON",
+        "CREATE TABLE strict (id INT) WITH (connector = 'file', path = '{}', on_error = 'stop') \
+         FORMAT PLAIN ENCODE JSON",
         file.display()
     );
     run(&client, &table).await;
@@ -40,7 +41,12 @@ async fn recovered_views_catch_up() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
-    run(&client, "CREATE TABLE t (k INT PRIMARY KEY, v INT); INSERT INTO t SELECT i, i % 3 FROM generate_series(1, 99) i").await;
+    run(
+        &client,
+        "CREATE TABLE t (k INT PRIMARY KEY, v INT); INSERT INTO t SELECT i, i % 3 FROM \
+         generate_series(1, 99) i",
+    )
+    .await;
     run(&client, "CREATE MATERIALIZED VIEW m AS SELECT v, count(*) AS n FROM t GROUP BY v").await;
     run(
         &client,

@@ -9,10 +9,25 @@ async fn readers_never_see_an_error_or_an_empty_view() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
-    run(&client, "CREATE TABLE t (k BIGINT PRIMARY KEY, v BIGINT); INSERT INTO t SELECT i, i % 100 FROM generate_series(1, 50000) i").await;
+    run(
+        &client,
+        "CREATE TABLE t (k BIGINT PRIMARY KEY, v BIGINT); INSERT INTO t SELECT i, i % 100 FROM \
+         generate_series(1, 50000) i",
+    )
+    .await;
     run(&client, "CREATE MATERIALIZED VIEW m AS SELECT v, count(*) AS n FROM t GROUP BY v").await;
-    run(&client, "CREATE MATERIALIZED VIEW top AS SELECT max(n) AS most FROM m; CREATE VIEW shown AS SELECT v, n FROM m").await;
-    run(&client, "CREATE INDEX m_n ON m (n); CREATE USER reader; GRANT SELECT ON m TO reader; COMMENT ON COLUMN m.n IS 'rows'").await;
+    run(
+        &client,
+        "CREATE MATERIALIZED VIEW top AS SELECT max(n) AS most FROM m; CREATE VIEW shown AS \
+         SELECT v, n FROM m",
+    )
+    .await;
+    run(
+        &client,
+        "CREATE INDEX m_n ON m (n); CREATE USER reader; GRANT SELECT ON m TO reader; COMMENT ON \
+         COLUMN m.n IS 'rows'",
+    )
+    .await;
     let (stop, reads) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let mut tasks = vec![];
     for query in [
@@ -48,7 +63,10 @@ async fn readers_never_see_an_error_or_an_empty_view() {
         let before = reads.load(Ordering::Relaxed);
         run(
             &client,
-            &format!("CREATE OR REPLACE MATERIALIZED VIEW m AS SELECT v, count(*) * {round} AS n, {round} AS round FROM t GROUP BY v"),
+            &format!(
+                "CREATE OR REPLACE MATERIALIZED VIEW m AS SELECT v, count(*) * {round} AS n, \
+                 {round} AS round FROM t GROUP BY v"
+            ),
         )
         .await;
         assert_eq!(value(&client, "SELECT DISTINCT round FROM m").await, round.to_string());
@@ -67,7 +85,15 @@ async fn readers_never_see_an_error_or_an_empty_view() {
             "{view}"
         );
     }
-    assert_eq!(value(&client, "SELECT most = 4 * (SELECT max(c) FROM (SELECT count(*) AS c FROM t GROUP BY v) x) FROM top").await, "t");
+    assert_eq!(
+        value(
+            &client,
+            "SELECT most = 4 * (SELECT max(c) FROM (SELECT count(*) AS c FROM t GROUP BY v) x) \
+             FROM top"
+        )
+        .await,
+        "t"
+    );
     assert_eq!(value(&client, "SELECT has_table_privilege('reader', 'm', 'SELECT')").await, "t");
     assert_eq!(
         value(&client, "SELECT count(*) FROM pg_description WHERE description = 'rows'").await,
@@ -103,7 +129,8 @@ async fn readers_never_see_an_error_or_an_empty_view() {
     let replacing = tokio::spawn(async move {
         let _ = slow
             .batch_execute(
-                "CREATE OR REPLACE MATERIALIZED VIEW fresh AS SELECT count(*) AS one FROM t a JOIN t b ON a.v = b.v JOIN t c ON b.v = c.v",
+                "CREATE OR REPLACE MATERIALIZED VIEW fresh AS SELECT count(*) AS one FROM t a \
+                 JOIN t b ON a.v = b.v JOIN t c ON b.v = c.v",
             )
             .await;
     });
@@ -124,7 +151,12 @@ async fn views_are_created_in_the_background() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
-    run(&client, "CREATE TABLE t (k BIGINT PRIMARY KEY, v BIGINT); INSERT INTO t SELECT i, i % 50 FROM generate_series(1, 30000) i").await;
+    run(
+        &client,
+        "CREATE TABLE t (k BIGINT PRIMARY KEY, v BIGINT); INSERT INTO t SELECT i, i % 50 FROM \
+         generate_series(1, 30000) i",
+    )
+    .await;
     run(&client, "SET background_ddl = on").await;
     // Eighteen million pairs.
     let slow =

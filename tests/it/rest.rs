@@ -17,7 +17,8 @@ async fn a_disconnect_cancels_the_statement() {
         let mut socket = TcpStream::connect(&server.http).expect("connects");
         let length = sql.len();
         let head = format!(
-            "POST /v1/sql HTTP/1.1\r\nhost: localhost\r\naccept: {accept}\r\ncontent-length: {length}\r\n\r\n"
+            "POST /v1/sql HTTP/1.1\r\nhost: localhost\r\naccept: {accept}\r\ncontent-length: \
+             {length}\r\n\r\n"
         );
         socket.write_all((head + sql).as_bytes()).expect("sent");
         until(&client, working, |rows| rows == [["1"]]).await;
@@ -31,7 +32,12 @@ async fn sql_health_and_metrics() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
-    run(&client, "CREATE TABLE t (id INT PRIMARY KEY, name VARCHAR); INSERT INTO t VALUES (1, 'one'), (2, NULL)").await;
+    run(
+        &client,
+        "CREATE TABLE t (id INT PRIMARY KEY, name VARCHAR); INSERT INTO t VALUES (1, 'one'), (2, \
+         NULL)",
+    )
+    .await;
 
     let (status, body) = request(
         &server,

@@ -69,7 +69,8 @@ impl MockS3 {
             return None;
         }
         let head = format!(
-            "HTTP/1.1 {status} X\r\n{range}etag: \"e\"\r\ncontent-length: {}\r\nconnection: close\r\n\r\n",
+            "HTTP/1.1 {status} X\r\n{range}etag: \"e\"\r\ncontent-length: {}\r\nconnection: \
+             close\r\n\r\n",
             reply.len()
         );
         socket
@@ -179,7 +180,12 @@ async fn a_large_upload_finishes_over_five_megabits() {
     let (mock, dir) = (Arc::new(MockS3::default()), tempfile::tempdir().expect("a directory"));
     let server = mock.server(dir.path());
     let client = server.connect().await;
-    run(&client, "CREATE TABLE t (id int PRIMARY KEY, s text); SET synchronous_commit = off; SET read_freshness = committed").await;
+    run(
+        &client,
+        "CREATE TABLE t (id int PRIMARY KEY, s text); SET synchronous_commit = off; SET \
+         read_freshness = committed",
+    )
+    .await;
     *mock.link.lock() = Some(5e6 / 8.0);
     run(&client, &insert(53)).await;
     tokio::time::sleep(Duration::from_secs(90)).await;

@@ -9,7 +9,12 @@ async fn sequence_values_are_unique_across_a_crash() {
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
     run(&client, "CREATE TABLE t (id serial PRIMARY KEY, name text)").await;
-    run(&client, "CREATE TABLE always (id bigint GENERATED ALWAYS AS IDENTITY (START 10 INCREMENT 5) PRIMARY KEY, x int)").await;
+    run(
+        &client,
+        "CREATE TABLE always (id bigint GENERATED ALWAYS AS IDENTITY (START 10 INCREMENT 5) \
+         PRIMARY KEY, x int)",
+    )
+    .await;
     assert_eq!(
         rows(&client, "INSERT INTO t (name) VALUES ('a'), ('b') RETURNING id").await,
         [["1"], ["2"]]

@@ -1,10 +1,12 @@
-//! Simulates a cluster on one thread: the real Raft, barriers, exchange, store and sessions over a simulated clock, network and object store.
-//! Nodes are killed and partitioned while [`clients`] check invariants. When the faults stop, every client must make progress.
-//! [`storage`] has smaller clusters with more and longer storage faults.
+//! Simulates a cluster on one thread: the real Raft, barriers, exchange, store and sessions over a
+//! simulated clock, network and object store. Nodes are killed and partitioned while [`clients`]
+//! check invariants. When the faults stop, every client must make progress. [`storage`] has smaller
+//! clusters with more and longer storage faults.
 //!
-//! A seed gives the same faults, but not always the same interleaving: tokio seeds `select!` from a counter of the process.
-//! If a failed seed passes alone, `EDDYLINE_REPEATS=n` tries n interleavings of it.
-//! `EDDYLINE_SEED=n` runs one seed and `EDDYLINE_SEEDS=n` that many. `EDDYLINE_TRACE=1` prints all events, `EDDYLINE_LOG=info` the nodes' logs.
+//! A seed gives the same faults, but not always the same interleaving: tokio seeds `select!` from a
+//! counter of the process. If a failed seed passes alone, `EDDYLINE_REPEATS=n` tries n
+//! interleavings of it. `EDDYLINE_SEED=n` runs one seed and `EDDYLINE_SEEDS=n` that many.
+//! `EDDYLINE_TRACE=1` prints all events, `EDDYLINE_LOG=info` the nodes' logs.
 
 mod clients;
 mod entropy;

@@ -9,7 +9,12 @@ async fn blackhole_sinks_take_rows_and_survive_a_kill() {
     let client = server.connect().await;
     run(&client, "CREATE TABLE t (k INT PRIMARY KEY, v INT)").await;
     run(&client, "CREATE SINK every FROM t WITH (connector = 'blackhole')").await;
-    run(&client, "CREATE SINK some AS SELECT v, count(*) AS n FROM t WHERE k > 1 GROUP BY v WITH (connector = 'blackhole')").await;
+    run(
+        &client,
+        "CREATE SINK some AS SELECT v, count(*) AS n FROM t WHERE k > 1 GROUP BY v WITH \
+         (connector = 'blackhole')",
+    )
+    .await;
     run(&client, "INSERT INTO t VALUES (1, 1), (2, 1), (3, 2)").await;
     let taken = |name: &str| format!("SELECT rows_in FROM eddy_catalog.jobs WHERE name = '{name}'");
     until(&client, &taken("every"), |r| r == [["3"]]).await;

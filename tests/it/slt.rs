@@ -1,8 +1,10 @@
-//! SQL scripts (`tests/slt/*.slt`, in the format of sqllogictest), run against the server as a client sees it.
+//! SQL scripts (`tests/slt/*.slt`, in the format of sqllogictest), run against the server as a
+//! client sees it.
 //!
-//! The expected results are PostgreSQL's: with `EDDYLINE_POSTGRES` (see `harness/postgres.rs`) the same files run against that server, where a materialized view is
-//! created as a plain view, since both must equal the batch answer. With `BLESS=1` beside it, its answers are written into the files; what differs on
-//! purpose stands in a record of its own with `skipif postgresql`.
+//! The expected results are PostgreSQL's: with `EDDYLINE_POSTGRES` (see `harness/postgres.rs`) the
+//! same files run against that server, where a materialized view is created as a plain view, since
+//! both must equal the batch answer. With `BLESS=1` beside it, its answers are written into the
+//! files; what differs on purpose stands in a record of its own with `skipif postgresql`.
 
 use crate::harness::postgres::PostgresServer;
 use crate::harness::{TestServer, error_text};
@@ -58,7 +60,8 @@ impl Session {
     }
 }
 
-/// The letter of a column in a `query` line: what the extended protocol describes must fit what the simple one sends.
+/// The letter of a column in a `query` line: what the extended protocol describes must fit what the
+/// simple one sends.
 fn letter(of: &Type) -> DefaultColumnType {
     match *of {
         Type::INT2 | Type::INT4 | Type::INT8 => DefaultColumnType::Integer,

@@ -1,7 +1,8 @@
 //! The order of rows, where an optimizer could take a sort key for constant or sorted.
 //!
-//! Random report queries are compared with PostgreSQL, in order. A quick run compares the first of them with the digests of PostgreSQL's answers in
-//! `sort_orders/digests.txt`; `BLESS=1` with a PostgreSQL at hand (`harness/postgres.rs`) writes that file. A nightly run compares 20,000.
+//! Random report queries are compared with PostgreSQL, in order. A quick run compares the first of
+//! them with the digests of PostgreSQL's answers in `sort_orders/digests.txt`; `BLESS=1` with a
+//! PostgreSQL at hand (`harness/postgres.rs`) writes that file. A nightly run compares 20,000.
 //! `EDDYLINE_SEED=n` or `n..m` chooses others.
 
 mod generator;
@@ -122,32 +123,62 @@ const LIKED: &str = "posts LEFT JOIN likes ON post = id AND who = 7";
 
 #[tokio::test]
 async fn no_sort_key_is_dropped() {
-    let sorted_sides = "(SELECT * FROM days ORDER BY day LIMIT 9) d JOIN (SELECT * FROM rates ORDER BY rate LIMIT 9) r USING (k)";
+    let sorted_sides = "(SELECT * FROM days ORDER BY day LIMIT 9) d JOIN (SELECT * FROM rates \
+                        ORDER BY rate LIMIT 9) r USING (k)";
     let cases = [
         (format!("SELECT id FROM {LIKED} ORDER BY who IS NULL, id LIMIT 2"), "3 5"),
         (format!("SELECT id FROM {LIKED} ORDER BY who, id"), "3 5 1 2 4 6"),
-        (format!("SELECT id, row_number() OVER (ORDER BY who, id) FROM {LIKED} ORDER BY id"), "1,3 2,4 3,1 4,5 5,2 6,6"),
-        (format!("SELECT id, count(*) OVER (PARTITION BY who) FROM {LIKED} ORDER BY id"), "1,4 2,4 3,2 4,4 5,2 6,4"),
+        (
+            format!("SELECT id, row_number() OVER (ORDER BY who, id) FROM {LIKED} ORDER BY id"),
+            "1,3 2,4 3,1 4,5 5,2 6,6",
+        ),
+        (
+            format!("SELECT id, count(*) OVER (PARTITION BY who) FROM {LIKED} ORDER BY id"),
+            "1,4 2,4 3,2 4,4 5,2 6,4",
+        ),
         (format!("SELECT DISTINCT ON (who) who, id FROM {LIKED} ORDER BY who, id"), "7,3 NULL,1"),
         (format!("SELECT array_agg(id ORDER BY who, id) FROM {LIKED}"), "{3,5,1,2,4,6}"),
         (format!("SELECT who, count(*) FROM {LIKED} GROUP BY who ORDER BY who DESC"), "NULL,4 7,2"),
-        (format!("PREPARE p (int) AS SELECT id FROM {} ORDER BY who IS NULL, id LIMIT 2; EXECUTE p (7)", LIKED.replace('7', "$1")), "3 5"),
-        ("SELECT y FROM sales WHERE y = 2024 GROUP BY CUBE (y, m) ORDER BY y".into(), "2024 2024 2024 2024 NULL NULL NULL NULL"),
         (
-            "SELECT y, m, array_agg(n ORDER BY y, m) FROM sales GROUP BY GROUPING SETS ((m), (y, m)) HAVING y IS NULL ORDER BY m".into(),
+            format!(
+                "PREPARE p (int) AS SELECT id FROM {} ORDER BY who IS NULL, id LIMIT 2; EXECUTE p \
+                 (7)",
+                LIKED.replace('7', "$1")
+            ),
+            "3 5",
+        ),
+        (
+            "SELECT y FROM sales WHERE y = 2024 GROUP BY CUBE (y, m) ORDER BY y".into(),
+            "2024 2024 2024 2024 NULL NULL NULL NULL",
+        ),
+        (
+            "SELECT y, m, array_agg(n ORDER BY y, m) FROM sales GROUP BY GROUPING SETS ((m), (y, \
+             m)) HAVING y IS NULL ORDER BY m"
+                .into(),
             "NULL,1,{4,1} NULL,2,{5,2} NULL,3,{3}",
         ),
         (format!("SELECT rate FROM {sorted_sides} ORDER BY day, rate"), "50 50 70 70"),
         (
-            "SELECT y, m FROM sales WHERE y = 2024 UNION ALL SELECT y, m FROM sales WHERE y = 2023 ORDER BY y, m LIMIT 3".into(),
+            "SELECT y, m FROM sales WHERE y = 2024 UNION ALL SELECT y, m FROM sales WHERE y = \
+             2023 ORDER BY y, m LIMIT 3"
+                .into(),
             "2023,1 2023,2 2024,1",
         ),
-        ("SELECT l.ts, v FROM l ASOF JOIN (SELECT * FROM r) r ON l.ts >= r.ts ORDER BY 1".into(), "5,50 9,80"),
         (
-            "SELECT l.ts, v FROM (SELECT * FROM l) l ASOF LEFT JOIN (SELECT * FROM r WHERE v = 50) r ON l.ts >= r.ts ORDER BY v, 1".into(),
+            "SELECT l.ts, v FROM l ASOF JOIN (SELECT * FROM r) r ON l.ts >= r.ts ORDER BY 1".into(),
+            "5,50 9,80",
+        ),
+        (
+            "SELECT l.ts, v FROM (SELECT * FROM l) l ASOF LEFT JOIN (SELECT * FROM r WHERE v = \
+             50) r ON l.ts >= r.ts ORDER BY v, 1"
+                .into(),
             "5,50 9,50 1,NULL",
         ),
-        ("CREATE SEQUENCE s; SELECT g FROM generate_series(1, 3) g ORDER BY nextval('s') DESC".into(), "3 2 1"),
+        (
+            "CREATE SEQUENCE s; SELECT g FROM generate_series(1, 3) g ORDER BY nextval('s') DESC"
+                .into(),
+            "3 2 1",
+        ),
         ("SELECT g FROM generate_series(3::bigint, 1, -1) g ORDER BY g".into(), "1 2 3"),
     ];
     for parallelism in ["1", "3"] {
@@ -186,8 +217,12 @@ async fn a_proven_order_is_not_sorted_again() {
 
 #[tokio::test]
 async fn rows_that_are_dropped_are_not_computed() {
-    let (_server, client, _dir) =
-        started("2", "CREATE TABLE t (k TEXT, a TEXT, b TEXT); INSERT INTO t VALUES ('num', '1', '2'), ('x', 'a', 'b')").await;
+    let (_server, client, _dir) = started(
+        "2",
+        "CREATE TABLE t (k TEXT, a TEXT, b TEXT); INSERT INTO t VALUES ('num', '1', '2'), ('x', \
+         'a', 'b')",
+    )
+    .await;
     for from in [
         "t WHERE k LIKE 'nu%'",
         "t WHERE k LIKE 'nu%' ORDER BY k LIMIT 1",

@@ -8,7 +8,12 @@ async fn sql_functions_behave_like_their_bodies() {
     let server = TestServer::start(dir.path());
     let client = server.connect().await;
     run(&client, "CREATE TABLE t (id int PRIMARY KEY, a int, s text)").await;
-    run(&client, "INSERT INTO t SELECT g, g * 10, 's' || g FROM generate_series(1, 5) g; INSERT INTO t VALUES (6, NULL, NULL)").await;
+    run(
+        &client,
+        "INSERT INTO t SELECT g, g * 10, 's' || g FROM generate_series(1, 5) g; INSERT INTO t \
+         VALUES (6, NULL, NULL)",
+    )
+    .await;
     run(
         &client,
         "CREATE FUNCTION twice(x int) RETURNS int LANGUAGE SQL IMMUTABLE AS 'SELECT x * 2';
@@ -59,9 +64,19 @@ async fn sql_functions_behave_like_their_bodies() {
     );
 
     // Views that call functions are maintained under changes.
-    run(&client, "CREATE MATERIALIZED VIEW m AS SELECT four(id) AS f, sum(twice(a)) AS a, count(*) AS n FROM t GROUP BY four(id)").await;
+    run(
+        &client,
+        "CREATE MATERIALIZED VIEW m AS SELECT four(id) AS f, sum(twice(a)) AS a, count(*) AS n \
+         FROM t GROUP BY four(id)",
+    )
+    .await;
     run(&client, "CREATE MATERIALIZED VIEW b AS SELECT id, below(a) AS below FROM t").await;
-    run(&client, "INSERT INTO t VALUES (7, 5, 'x'); UPDATE t SET a = 100 WHERE id = 1; DELETE FROM t WHERE id = 2").await;
+    run(
+        &client,
+        "INSERT INTO t VALUES (7, 5, 'x'); UPDATE t SET a = 100 WHERE id = 1; DELETE FROM t WHERE \
+         id = 2",
+    )
+    .await;
     for view in ["m", "b"] {
         assert_eq!(
             rows(&client, &format!("VERIFY MATERIALIZED VIEW {view}")).await,
@@ -88,7 +103,12 @@ async fn sql_functions_behave_like_their_bodies() {
     ] {
         assert_eq!(refused(&client, statement).await.0, code, "{statement}");
     }
-    run(&client, "CREATE OR REPLACE FUNCTION first_name(x int) RETURNS text LANGUAGE SQL AS $$ SELECT 'other' $$").await;
+    run(
+        &client,
+        "CREATE OR REPLACE FUNCTION first_name(x int) RETURNS text LANGUAGE SQL AS $$ SELECT \
+         'other' $$",
+    )
+    .await;
     assert_eq!(value(&client, "SELECT first_name(1)").await, "other");
 
     server.kill_hard();

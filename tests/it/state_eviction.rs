@@ -1,4 +1,5 @@
-//! Operator state that exceeds memory is evicted and reloaded on demand. A restart does not preload it.
+//! Operator state that exceeds memory is evicted and reloaded on demand. A restart does not preload
+//! it.
 
 use crate::harness::{TestServer, run, value};
 
@@ -13,7 +14,12 @@ async fn more_groups_and_rows_than_memory() {
     let server = TestServer::start_with(dir.path(), &FLAGS, &[]);
     let client = server.connect().await;
     run(&client, "CREATE TABLE t (id bigint PRIMARY KEY, g bigint, v bigint, s text)").await;
-    run(&client, "CREATE MATERIALIZED VIEW m AS SELECT g, count(*) AS c, sum(v) AS v, count(DISTINCT s) AS d FROM t GROUP BY g").await;
+    run(
+        &client,
+        "CREATE MATERIALIZED VIEW m AS SELECT g, count(*) AS c, sum(v) AS v, count(DISTINCT s) AS \
+         d FROM t GROUP BY g",
+    )
+    .await;
     run(
         &client,
         "CREATE MATERIALIZED VIEW n AS SELECT g, count(*) AS c, sum(v) AS v FROM t GROUP BY g",
@@ -22,19 +28,28 @@ async fn more_groups_and_rows_than_memory() {
     let part = ROWS / 8;
     let insert = |from: i64, v: &str| {
         format!(
-            "INSERT INTO t SELECT x, (x * 7919) % {ROWS}, {v}, 'value ' || x FROM generate_series({from}::bigint, {}::bigint) x",
+            "INSERT INTO t SELECT x, (x * 7919) % {ROWS}, {v}, 'value ' || x FROM \
+             generate_series({from}::bigint, {}::bigint) x",
             from + part - 1
         )
     };
     for from in (0..ROWS).step_by(part as usize) {
         run(&client, &insert(from, "x % 1000")).await;
     }
-    let held = "SELECT sum(state_bytes) < 20 << 20 FROM eddy_catalog.operators WHERE operator LIKE 'Materialize%'";
+    let held = "SELECT sum(state_bytes) < 20 << 20 FROM eddy_catalog.operators WHERE operator \
+                LIKE 'Materialize%'";
     assert_eq!(value(&client, held).await, "t");
     // Evicted rows and groups are retracted correctly.
     run(&client, &insert(0, "-1")).await;
-    run(&client, &format!("DELETE FROM t WHERE id >= {part} AND id < {}; UPDATE t SET v = 0 WHERE id % 100 = 7 AND id < {part}", 2 * part))
-        .await;
+    run(
+        &client,
+        &format!(
+            "DELETE FROM t WHERE id >= {part} AND id < {}; UPDATE t SET v = 0 WHERE id % 100 = 7 \
+             AND id < {part}",
+            2 * part
+        ),
+    )
+    .await;
     let zero = part / 100;
     let rest: i64 = (2 * part..ROWS).map(|x| x % 1000).sum();
     let expected = format!("{} {}", ROWS - part, rest - (part - zero));

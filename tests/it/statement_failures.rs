@@ -1,4 +1,5 @@
-//! Extreme input and internal failures fail only their statement. The connection and other sessions continue.
+//! Extreme input and internal failures fail only their statement. The connection and other sessions
+//! continue.
 
 use crate::harness::{TestServer, error_text, rows, run, value};
 use std::time::{Duration, Instant};
@@ -210,7 +211,12 @@ async fn slow_planning_blocks_no_other_session_and_times_out() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start(dir.path());
     let (planner, other) = (server.connect().await, server.connect().await);
-    run(&planner, "CREATE TABLE t (id INT PRIMARY KEY); INSERT INTO t VALUES (1); SET statement_timeout = '1s'").await;
+    run(
+        &planner,
+        "CREATE TABLE t (id INT PRIMARY KEY); INSERT INTO t VALUES (1); SET statement_timeout = \
+         '1s'",
+    )
+    .await;
     let chain = |n: usize| {
         (1..n).map(|i| format!(" JOIN t t{i} ON t{i}.id = t{}.id", i - 1)).collect::<String>()
     };

@@ -225,7 +225,8 @@ async fn large_commits_survive_timeouts_reconnects_and_compactions() {
     .await;
     run(&client, "DELETE FROM t").await;
 
-    // The timeout grows until a FETCH has time to end: those before it are cancelled with rows in hand.
+    // The timeout grows until a FETCH has time to end: those before it are cancelled with rows in
+    // hand.
     let reader = server.connect().await;
     run(&reader, "DECLARE timed SUBSCRIPTION CURSOR FOR s SINCE begin()").await;
     let mut timeout_ms = 1;
@@ -387,7 +388,8 @@ struct Model {
     log: Vec<String>,
     /// The cursor's place in the log; `None` after a reconnect, until a row shows it.
     place: Option<usize>,
-    /// Where a new cursor may resume: at what is acknowledged, or what an interrupted statement may have acknowledged.
+    /// Where a new cursor may resume: at what is acknowledged, or what an interrupted statement may
+    /// have acknowledged.
     stored: BTreeSet<usize>,
 }
 
@@ -412,7 +414,8 @@ impl Model {
         match new {
             Some(v) => {
                 format!(
-                    "INSERT INTO t SELECT k, {v} FROM generate_series({low}, {high}) k ON CONFLICT (k) DO UPDATE SET v = excluded.v"
+                    "INSERT INTO t SELECT k, {v} FROM generate_series({low}, {high}) k ON \
+                     CONFLICT (k) DO UPDATE SET v = excluded.v"
                 )
             }
             None => format!("DELETE FROM t WHERE k BETWEEN {low} AND {high}"),

@@ -10,7 +10,12 @@ async fn temporary_tables_are_private_to_their_session() {
     run(&client, "CREATE TABLE t (a int PRIMARY KEY); INSERT INTO t VALUES (1), (2)").await;
     run(&client, "CREATE TEMP TABLE t ON COMMIT PRESERVE ROWS AS SELECT t.a * 10 AS a FROM t")
         .await;
-    run(&client, "CREATE TEMPORARY TABLE IF NOT EXISTS s (id serial PRIMARY KEY, b text); INSERT INTO s (b) VALUES ('x'), ('y')").await;
+    run(
+        &client,
+        "CREATE TEMPORARY TABLE IF NOT EXISTS s (id serial PRIMARY KEY, b text); INSERT INTO s \
+         (b) VALUES ('x'), ('y')",
+    )
+    .await;
     run(&other, "CREATE LOCAL TEMP TABLE s (c int)").await;
     assert_eq!(rows(&client, "SELECT a FROM t ORDER BY a").await, [["10"], ["20"]]);
     assert_eq!(

@@ -73,7 +73,8 @@ async fn tables_and_views_are_read_as_they_were() {
     run(&client, "UPDATE t SET v = 11 WHERE id = 3").await;
     moments.push((moment(&client).await, "1=10 2=20 3=11", "10=1 11=1 20=1"));
     let changed = format!(
-        "SELECT t.id, old.v, t.v FROM t JOIN t FOR SYSTEM_TIME AS OF '{first}' AS old USING (id) WHERE t.v <> old.v"
+        "SELECT t.id, old.v, t.v FROM t JOIN t FOR SYSTEM_TIME AS OF '{first}' AS old USING (id) \
+         WHERE t.v <> old.v"
     );
     assert_eq!(rows(&client, &changed).await, [["3", "10", "11"]]);
 
@@ -85,7 +86,12 @@ async fn tables_and_views_are_read_as_they_were() {
         "0",
         "a column that was not there"
     );
-    run(&client, "BEGIN; ALTER TABLE t ADD x int NOT NULL DEFAULT 8; UPDATE t SET x = 9 WHERE id = 1; ALTER TABLE t RENAME x TO y").await;
+    run(
+        &client,
+        "BEGIN; ALTER TABLE t ADD x int NOT NULL DEFAULT 8; UPDATE t SET x = 9 WHERE id = 1; \
+         ALTER TABLE t RENAME x TO y",
+    )
+    .await;
     let uncommitted = moment(&client).await;
     run(&client, "COMMIT").await;
     run(&client, "VACUUM FULL").await;

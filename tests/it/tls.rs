@@ -75,8 +75,12 @@ async fn clients_see_the_certificate_and_bind_their_login_to_it() {
     );
     // TLS is optional for clients.
     let plain = server.connect().await;
-    run(&plain, "CREATE TABLE t (k INT PRIMARY KEY, s TEXT); INSERT INTO t SELECT g, repeat('x', 1000) FROM generate_series(1, 5000) g")
-        .await;
+    run(
+        &plain,
+        "CREATE TABLE t (k INT PRIMARY KEY, s TEXT); INSERT INTO t SELECT g, repeat('x', 1000) \
+         FROM generate_series(1, 5000) g",
+    )
+    .await;
     run(&plain, "ALTER USER root PASSWORD 'pencil'").await;
     let client = connect(&server, trust(&authority)).await.expect("TLS, and the right password");
     assert_eq!(value(&client, "SELECT count(*) FROM t").await, "5000");

@@ -148,7 +148,12 @@ async fn default_privileges_apply_to_new_objects() {
             bob.simple_query(sql).await.err().and_then(|e| e.code().map(|c| c.code().to_owned()));
         assert_eq!(code.as_deref(), (!allowed).then_some("42501"), "{sql}");
     }
-    let shown = rows(&root, "SELECT pg_get_userbyid(defaclrole), defaclobjtype, defaclacl FROM pg_default_acl ORDER BY 1, 2").await;
+    let shown = rows(
+        &root,
+        "SELECT pg_get_userbyid(defaclrole), defaclobjtype, defaclacl FROM pg_default_acl ORDER \
+         BY 1, 2",
+    )
+    .await;
     assert_eq!(
         shown,
         [

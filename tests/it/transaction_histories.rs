@@ -1,9 +1,9 @@
-//! Checks concurrent list-append transactions on two tables for READ COMMITTED without lost updates. Transactions commit, roll back,
-//! use savepoints, deadlock or lose their server.
+//! Checks concurrent list-append transactions on two tables for READ COMMITTED without lost
+//! updates. Transactions commit, roll back, use savepoints, deadlock or lose their server.
 //!
-//! Every append is unique. A committed one must be in the final list once, an aborted one never, and every read must be a prefix of the
-//! final list. A transaction's appends to both tables become visible together.
-//! `EDDYLINE_SEED=n` repeats a history.
+//! Every append is unique. A committed one must be in the final list once, an aborted one never,
+//! and every read must be a prefix of the final list. A transaction's appends to both tables become
+//! visible together. `EDDYLINE_SEED=n` repeats a history.
 
 use crate::harness::{TestServer, sized};
 use rand::rngs::SmallRng;
@@ -169,7 +169,8 @@ fn check(blocks: &[RecordedTransaction], lists: &BTreeMap<ListId, Vec<u64>>) -> 
         for read in &block.reads {
             let mut seen = BTreeMap::new();
             for (place, list) in read {
-                // A crash may undo an append that was visible, but neither durable nor acknowledged.
+                // A crash may undo an append that was visible, but neither durable nor
+                // acknowledged.
                 let stays =
                     |n: &u64| !own.contains(n) && (there.contains_key(n) || !lost.contains(n));
                 let others = list.iter().take_while(|n| stays(n)).count();
@@ -218,7 +219,8 @@ async fn history(
     // Half of them: the tables are in one domain from the start.
     let with_view = seed.is_multiple_of(2);
     if with_view {
-        let view = "CREATE MATERIALIZED VIEW both AS SELECT k, x.v AS a, y.v AS b FROM l1 x JOIN l2 y USING (k)";
+        let view = "CREATE MATERIALIZED VIEW both AS SELECT k, x.v AS a, y.v AS b FROM l1 x JOIN \
+                    l2 y USING (k)";
         admin.batch_execute(view).await.map_err(|e| e.to_string())?;
     }
     for table in 1..=2 {

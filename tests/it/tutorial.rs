@@ -24,7 +24,12 @@ async fn counts_grow_and_survive_a_restart() {
     let client = server.connect().await;
     run(&client, source).await;
     run(&client, view).await;
-    let seen = rows(&client, "SELECT count(*) > 0, max(last_seen) > now() - INTERVAL '10 seconds' FROM user_visit_counts").await;
+    let seen = rows(
+        &client,
+        "SELECT count(*) > 0, max(last_seen) > now() - INTERVAL '10 seconds' FROM \
+         user_visit_counts",
+    )
+    .await;
     assert_eq!(seen, [["t", "t"]], "the view has rows from the beginning, and they are of now");
     let visits =
         |rows: &[Vec<String>]| rows.first().map_or(0, |r| r[1].parse::<i64>().expect("a count"));

@@ -48,7 +48,8 @@ fn relations(number: usize, of: &str, ordered: bool) -> (Vec<String>, Vec<(Strin
         (
             format!("groups{n}"),
             format!(
-                "SELECT v, count(*) AS n, count(DISTINCT v) AS d{extremes} FROM plain{n} GROUP BY v"
+                "SELECT v, count(*) AS n, count(DISTINCT v) AS d{extremes} FROM plain{n} GROUP BY \
+                 v"
             ),
         ),
         (
@@ -91,12 +92,22 @@ async fn every_type_survives_everywhere() {
             let null = first + 100_000;
             run(
                 &client,
-                &format!("INSERT INTO valued{number} SELECT i::int, {value} {series}; INSERT INTO valued{number} VALUES ({null}, NULL)"),
+                &format!(
+                    "INSERT INTO valued{number} SELECT i::int, {value} {series}; INSERT INTO \
+                     valued{number} VALUES ({null}, NULL)"
+                ),
             )
             .await;
             if is_key(of) {
                 let twice = format!("INSERT INTO plain{number} SELECT {value} {series}");
-                run(&client, &format!("INSERT INTO keyed{number} SELECT {value}, i::int {series}; {twice}; {twice}")).await;
+                run(
+                    &client,
+                    &format!(
+                        "INSERT INTO keyed{number} SELECT {value}, i::int {series}; {twice}; \
+                         {twice}"
+                    ),
+                )
+                .await;
             }
         }
         first += rows_more;

@@ -1,8 +1,10 @@
 //! Data directories of earlier versions open, give the same answers and accept new writes.
 //!
-//! `tests/upgrade/data` was written by the version of 2026-12-17 with `setup.sql` beside it and a kill -9; `answers.txt` is what PostgreSQL gives for the same statements.
-//! The other folders hold one directory per release or codec version, written the same way; their `expected.txt` answers their `check.sql`.
-//! When the format of anything stored changes, add a directory of the version before; never write these again.
+//! `tests/upgrade/data` was written by the version of 2026-12-17 with `setup.sql` beside it and a
+//! kill -9; `answers.txt` is what PostgreSQL gives for the same statements. The other folders hold
+//! one directory per release or codec version, written the same way; their `expected.txt` answers
+//! their `check.sql`. When the format of anything stored changes, add a directory of the version
+//! before; never write these again.
 
 use crate::harness::{TestServer, refused, rows, run, standalone, until, value};
 use std::path::{Path, PathBuf};
@@ -124,7 +126,8 @@ async fn the_data_of_every_release_opens_and_its_views_follow_new_writes() {
     }
 }
 
-/// Constraints, watermarks, history, temporal joins and vector indexes. The expected answers are the release's own.
+/// Constraints, watermarks, history, temporal joins and vector indexes. The expected answers are
+/// the release's own.
 #[tokio::test]
 async fn the_features_of_release_cabf067_keep_their_state() {
     let dir = copy_of("features/cabf067");
@@ -278,7 +281,8 @@ async fn the_backups_of_every_release_restore() {
     }
 }
 
-/// NUMERIC keys, misread defaults, views over views, and sources that were killed after three of their eight rows.
+/// NUMERIC keys, misread defaults, views over views, and sources that were killed after three of
+/// their eight rows.
 #[tokio::test]
 async fn an_upgrade_keeps_offsets_and_repairs_defaults() {
     for release in ["7d7718c", "b363a0d"] {

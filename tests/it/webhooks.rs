@@ -67,8 +67,9 @@ async fn rows_go_from_table_to_table_over_http() {
     run(&client, "CREATE TABLE out (id INT, note VARCHAR) APPEND ONLY").await;
     run(
         &client,
-        "CREATE TABLE arrived (id INT PRIMARY KEY, note VARCHAR, len INT GENERATED ALWAYS AS (length(note)) STORED) \
-         WITH (connector = 'webhook', signature.algorithm = 'standard-webhooks', signature.secret = SECRET hook)",
+        "CREATE TABLE arrived (id INT PRIMARY KEY, note VARCHAR, len INT GENERATED ALWAYS AS \
+         (length(note)) STORED) WITH (connector = 'webhook', signature.algorithm = \
+         'standard-webhooks', signature.secret = SECRET hook)",
     )
     .await;
     let sink = |name: &str, url: &str, more: &str| {
@@ -87,7 +88,8 @@ async fn rows_go_from_table_to_table_over_http() {
         r == [["30", "465", "30"]]
     })
     .await;
-    let status = "SELECT name, status, backlog, last_error LIKE '%401%' FROM eddy_catalog.sinks WHERE name = 'unsigned'";
+    let status = "SELECT name, status, backlog, last_error LIKE '%401%' FROM eddy_catalog.sinks \
+                  WHERE name = 'unsigned'";
     until(&client, status, |r| r == [["unsigned", "retrying", "30", "t"]]).await;
     // A retry keeps its ID.
     until(&client, "SELECT backlog FROM eddy_catalog.sinks WHERE name = 'told'", |r| r == [["0"]])

@@ -133,7 +133,8 @@ fn run_driver(binary: &Path, driver: &Driver) -> Result<()> {
         Driver::BuiltIn(benchmark) => benchmark(binary),
         Driver::Table("nexmark", _) if std::env::var_os("NEXMARK_DBSP").is_none() => {
             println!(
-                "\nSkipped. Set NEXMARK_DBSP and NEXMARK_DATA to compare with DBSP: see docs/benchmarks.md."
+                "\nSkipped. Set NEXMARK_DBSP and NEXMARK_DATA to compare with DBSP: see \
+                 docs/benchmarks.md."
             );
             Ok(())
         }
@@ -166,7 +167,8 @@ fn median(results: &[Value], field: &str) -> Result<f64> {
     values.get(values.len() / 2).copied().context("the benchmark printed no result")
 }
 
-/// Nexmark's window queries with and without `EMIT ON WINDOW CLOSE`: medians of three alternating runs.
+/// Nexmark's window queries with and without `EMIT ON WINDOW CLOSE`: medians of three alternating
+/// runs.
 fn closing_windows(binary: &Path) -> Result<()> {
     println!(
         "\n| Query | CPU-seconds | Closing | Peak RSS, MiB | Closing |\n|---|--:|--:|--:|--:|"
@@ -235,7 +237,8 @@ fn latency(binary: &Path) -> Result<()> {
 
 fn store(binary: &Path) -> Result<()> {
     println!(
-        "\n| Operation | Thousands per CPU-second | Write amplification | MB on disk |\n|---|--:|--:|--:|"
+        "\n| Operation | Thousands per CPU-second | Write amplification | MB on disk \
+         |\n|---|--:|--:|--:|"
     );
     for result in measure(binary, &["kv"])? {
         let what = result["what"].as_str().context("a result has no name")?;

@@ -12,7 +12,8 @@ const FILE: &str = "xtask/budget.toml";
 const TARGET: &str = "x86_64-unknown-linux-gnu";
 /// Another compiler or platform emits another amount of code for the same source.
 const OTHER_TOOLCHAIN_MARGIN_PERCENT: u64 = 25;
-const REMEDY: &str = "Make the change lighter, or raise the figure in a commit of its own, whose body says what the user gains.";
+const REMEDY: &str = "Make the change lighter, or raise the figure in a commit of its own, whose \
+                      body says what the user gains.";
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -40,7 +41,8 @@ fn git(root: &Path, arguments: &[&str]) -> Result<String> {
     output(Command::new("git").args(arguments).current_dir(root))
 }
 
-/// Counts the crates that `cargo build` compiles for the server: ours, build dependencies, and each version of a crate.
+/// Counts the crates that `cargo build` compiles for the server: ours, build dependencies, and each
+/// version of a crate.
 pub(crate) fn check_crates(root: &Path) -> Result<()> {
     let arguments = [
         "tree",
@@ -64,7 +66,8 @@ pub(crate) fn check_crates(root: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Adds up the machine code in libraries of the `dev` build. Compile time grows with it in every profile.
+/// Adds up the machine code in libraries of the `dev` build. Compile time grows with it in every
+/// profile.
 pub(crate) fn check_machine_code(root: &Path, libraries: &[PathBuf]) -> Result<()> {
     let budget = BuildBudget::read(root)?;
     let mut sizes = Vec::new();
@@ -106,7 +109,8 @@ fn code_bytes(sections: &str) -> u64 {
     sections.lines().filter_map(size).sum()
 }
 
-/// A higher figure must come in a commit that changes nothing else and has a body. A source archive has no history to check.
+/// A higher figure must come in a commit that changes nothing else and has a body. A source archive
+/// has no history to check.
 pub(crate) fn check_raise(root: &Path) -> Result<()> {
     let Some(committed) =
         root.join(".git").exists().then(|| BuildBudget::at_commit(root, "HEAD")).flatten()
@@ -144,7 +148,8 @@ mod tests {
 
     #[test]
     fn only_text_sections_count() {
-        let sections = "a.o   (ex libx.rlib):\nsection  size  addr\n.text  3  0\n.text._ZN1f  40  0\n.rodata.x  500  0\n.textual  9  0\nTotal  552";
+        let sections = "a.o   (ex libx.rlib):\nsection  size  addr\n.text  3  0\n.text._ZN1f  40  \
+                        0\n.rodata.x  500  0\n.textual  9  0\nTotal  552";
         assert_eq!(code_bytes(sections), 43);
     }
 

@@ -24,7 +24,8 @@ impl Drop for Processes {
     }
 }
 
-/// The name and roles of every process, front ends last: what is said at the end is where clients connect.
+/// The name and roles of every process, front ends last: what is said at the end is where clients
+/// connect.
 fn plan(count: u16) -> Vec<(String, &'static str)> {
     let many =
         |what: &'static str, count: u16| (1..=count).map(move |n| (format!("{what}-{n}"), what));
@@ -35,7 +36,8 @@ fn plan(count: u16) -> Vec<(String, &'static str)> {
         .collect()
 }
 
-/// Runs `count` meta nodes, as many compute nodes, a compactor and two front ends. `flags` go to all of them.
+/// Runs `count` meta nodes, as many compute nodes, a compactor and two front ends. `flags` go to
+/// all of them.
 pub fn run(program: &Path, count: u16, flags: &[&str]) -> Result<()> {
     if count.is_multiple_of(2) || count > 7 {
         bail!("a meta group has 1, 3, 5 or 7 members, not {count}");

@@ -65,7 +65,8 @@ fn metadata(root: &Path) -> Result<Metadata> {
     serde_json::from_str(&json).context("cannot read cargo's metadata")
 }
 
-/// The licence and notice files of all dependencies, which a binary package must carry. Equal texts appear once.
+/// The licence and notice files of all dependencies, which a binary package must carry. Equal texts
+/// appear once.
 pub fn notices(root: &Path) -> Result<String> {
     let mut users: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     let mut all = String::new();

@@ -1,6 +1,8 @@
-//! `cargo xtask dist`: a tarball, a Debian package and a Python wheel of the stripped binary, with checksums.
+//! `cargo xtask dist`: a tarball, a Debian package and a Python wheel of the stripped binary, with
+//! checksums.
 //!
-//! The binary links the build machine's glibc, OpenSSL and zlib, so the packages run on that distribution and newer ones.
+//! The binary links the build machine's glibc, OpenSSL and zlib, so the packages run on that
+//! distribution and newer ones.
 
 use crate::{deps, output};
 use anyhow::{Context, Result};
@@ -147,8 +149,9 @@ impl Release {
         let architecture =
             output(Command::new("dpkg").arg("--print-architecture"))?.trim().to_owned();
         let control = format!(
-            "Package: eddyline\nVersion: {}\nArchitecture: {architecture}\nMaintainer: The Eddyline project\nSection: database\n\
-             Priority: optional\nDepends: {libraries}, ca-certificates, passwd\nDescription: {SUMMARY}\n",
+            "Package: eddyline\nVersion: {}\nArchitecture: {architecture}\nMaintainer: The \
+             Eddyline project\nSection: database\nPriority: optional\nDepends: {libraries}, \
+             ca-certificates, passwd\nDescription: {SUMMARY}\n",
             self.version
         );
         put(&tree.join("DEBIAN/control"), control, PLAIN)?;
@@ -163,7 +166,8 @@ impl Release {
         Ok(name)
     }
 
-    /// pip copies `*.data/scripts` into the environment's `bin`. The tag is not manylinux, which forbids linking the system's OpenSSL.
+    /// pip copies `*.data/scripts` into the environment's `bin`. The tag is not manylinux, which
+    /// forbids linking the system's OpenSSL.
     fn wheel(&self) -> Result<String> {
         let (tree, version, tag) =
             (self.stage.join("wheel"), &self.version, format!("py3-none-linux_{ARCH}"));
@@ -180,7 +184,8 @@ impl Release {
         };
         add(format!("{data}/scripts/eddyline"), &fs::read(&self.binary)?, EXECUTABLE)?;
         let metadata = format!(
-            "Metadata-Version: 2.1\nName: eddyline\nVersion: {version}\nSummary: {SUMMARY}\nLicense: Apache-2.0\n"
+            "Metadata-Version: 2.1\nName: eddyline\nVersion: {version}\nSummary: \
+             {SUMMARY}\nLicense: Apache-2.0\n"
         );
         add(format!("{info}/METADATA"), metadata.as_bytes(), PLAIN)?;
         let wheel =

@@ -1,4 +1,5 @@
-//! `cargo xtask fuzz`: feeds a server what a fuzzer makes up, door after door. What it finds interesting is kept in `fuzz/corpus`, what breaks the server in `fuzz/found`.
+//! `cargo xtask fuzz`: feeds a server what a fuzzer makes up, door after door. What it finds
+//! interesting is kept in `fuzz/corpus`, what breaks the server in `fuzz/found`.
 
 use anyhow::{Context, Result, bail};
 use std::path::Path;

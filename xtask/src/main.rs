@@ -1,6 +1,8 @@
-//! `cargo xtask ...`: the project's chores, so that the gate is one command and the same for everybody.
+//! `cargo xtask ...`: the project's chores, so that the gate is one command and the same for
+//! everybody.
 //!
-//! `check` changes nothing; `fix` and `bless` are the only writers; `test` is the README's test command: the gate and the first tier of tests.
+//! `check` changes nothing; `fix` and `bless` are the only writers; `test` is the README's test
+//! command: the gate and the first tier of tests.
 
 mod bench;
 mod budget;
@@ -91,7 +93,8 @@ fn main() {
     }
 }
 
-/// The workspace's root, as cargo says now: the program may have been built in another one, with the same target directory.
+/// The workspace's root, as cargo says now: the program may have been built in another one, with
+/// the same target directory.
 fn root() -> PathBuf {
     let manifest =
         std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
@@ -106,7 +109,8 @@ fn program() -> OsString {
 fn cargo_command(args: &[&str], variables: &[(&str, &str)]) -> Command {
     println!("$ cargo {}", args.join(" "));
     let mut command = Command::new(program());
-    // Build scripts that watch xtask's own package variables (ring's) would run again after each switch between `cargo xtask` and `cargo`.
+    // Build scripts that watch xtask's own package variables (ring's) would run again after each
+    // switch between `cargo xtask` and `cargo`.
     let own = std::env::vars()
         .map(|(name, _)| name)
         .filter(|n| n.starts_with("CARGO_PKG_") || n.starts_with("CARGO_MANIFEST_"));
@@ -231,7 +235,8 @@ fn dev(args: &[&str]) -> Result<()> {
 }
 
 fn fuzz(seconds: u32, targets: &[&str]) -> Result<()> {
-    // Dependencies are those of every other build; only the workspace's crates are compiled for the fuzzer.
+    // Dependencies are those of every other build; only the workspace's crates are compiled for the
+    // fuzzer.
     let cover = root().join("fuzz/cover").display().to_string();
     let build = [
         "build",

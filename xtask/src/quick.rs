@@ -1,13 +1,14 @@
 //! `cargo xtask quick`: chosen tests on an incremental `dev` build.
 //!
-//! Cargo compiles only the workspace's crates incrementally, and keeps their artifacts beside the plain ones. `target/debug/eddyline` is
-//! the binary of the latest build.
+//! Cargo compiles only the workspace's crates incrementally, and keeps their artifacts beside the
+//! plain ones. `target/debug/eddyline` is the binary of the latest build.
 
 use crate::tier::Tier;
 use crate::{cargo, suite, target_directory, tidy};
 use anyhow::{Result, bail};
 
-/// `target` is a folder of `src`, `it` for `tests/it`, `py` for pytest, or `build` for the server alone.
+/// `target` is a folder of `src`, `it` for `tests/it`, `py` for pytest, or `build` for the server
+/// alone.
 pub(crate) fn run(target: &str, arguments: &[&str]) -> Result<()> {
     match target {
         "build" => incremental(&["build", "-p", "eddyline"], arguments),

@@ -1,7 +1,9 @@
-//! Stands between Cargo and rustc while the tests are built, and changes how the workspace's test harnesses compile.
+//! Stands between Cargo and rustc while the tests are built, and changes how the workspace's test
+//! harnesses compile.
 //!
-//! A harness holds all the code of its crate, so compiling it with `clippy-driver` lints the crate without another pass through the front end.
-//! Cargo does not count `RUSTC_WRAPPER` in its fingerprints, so everything else is shared with a plain `cargo build`.
+//! A harness holds all the code of its crate, so compiling it with `clippy-driver` lints the crate
+//! without another pass through the front end. Cargo does not count `RUSTC_WRAPPER` in its
+//! fingerprints, so everything else is shared with a plain `cargo build`.
 
 use anyhow::{Context, Result};
 use std::ffi::OsString;
@@ -11,7 +13,8 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Set where Cargo calls this program as the wrapper. Its value is the user's own wrapper, such as sccache, or empty.
+/// Set where Cargo calls this program as the wrapper. Its value is the user's own wrapper, such as
+/// sccache, or empty.
 pub(crate) const VARIABLE: &str = "XTASK_TEST_BUILD";
 
 /// The variables that make Cargo call this program.
@@ -41,7 +44,8 @@ pub(crate) fn compile(user_wrapper: OsString, command_line: &[String]) -> Result
 fn compile_harness(compiler: &str, arguments: &[String], user_wrapper: &OsString) -> Result<i32> {
     let mut command = Command::new(Path::new(compiler).with_file_name("clippy-driver"));
     command.arg(compiler).args(arguments);
-    // Unit tests are a second copy of their crate, which takes far longer to optimise than to run. A profile cannot tell them from the library.
+    // Unit tests are a second copy of their crate, which takes far longer to optimise than to run.
+    // A profile cannot tell them from the library.
     let is_unit_test = std::env::var_os("CARGO_TARGET_TMPDIR").is_none();
     let drops_optimisation = is_unit_test && option(arguments, "opt-level=").is_some();
     if drops_optimisation {
@@ -54,7 +58,8 @@ fn compile_harness(compiler: &str, arguments: &[String], user_wrapper: &OsString
     if status.success() {
         let executable = executable(arguments).context("Cargo names no output file")?;
         if drops_optimisation {
-            // A plain `cargo test --release` lacks the variable, and so compiles the harness again before it runs a benchmark in it.
+            // A plain `cargo test --release` lacks the variable, and so compiles the harness again
+            // before it runs a benchmark in it.
             let mut dependencies =
                 fs::File::options().append(true).open(executable.with_extension("d"))?;
             writeln!(dependencies, "# env-dep:{VARIABLE}={}", user_wrapper.display())?;

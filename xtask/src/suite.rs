@@ -1,6 +1,7 @@
 //! Runs the tests. One that cannot run is reported as skipped, never as passed.
 //!
-//! Conditional tests in `tests/it` are marked `#[ignore = ".."]` with their conditions, and run in a second pass if all of those hold.
+//! Conditional tests in `tests/it` are marked `#[ignore = ".."]` with their conditions, and run in
+//! a second pass if all of those hold.
 
 use crate::report::RunReport;
 use crate::tier::Tier;
@@ -75,7 +76,8 @@ fn conditional_tests() -> Result<Vec<(String, String)>> {
     Ok(tests)
 }
 
-/// Whether a condition of an ignored test holds. In CI and nightly, a missing PostgreSQL fails the test instead of skipping it.
+/// Whether a condition of an ignored test holds. In CI and nightly, a missing PostgreSQL fails the
+/// test instead of skipping it.
 fn holds(condition: &str, tier: Tier) -> bool {
     match condition {
         NIGHTLY => tier == Tier::Nightly,
@@ -87,7 +89,8 @@ fn holds(condition: &str, tier: Tier) -> bool {
                 || works(&[
                     "sh",
                     "-c",
-                    "ls /usr/lib/postgresql/*/bin/initdb || command -v initdb || command -v micromamba",
+                    "ls /usr/lib/postgresql/*/bin/initdb || command -v initdb || command -v \
+                     micromamba",
                 ])
         }
         _ => false,
@@ -222,7 +225,8 @@ pub(crate) fn python_runner(arguments: &[&str], variables: &[(&str, &str)]) -> R
 mod tests {
     #[test]
     fn ignored_tests_are_found_with_their_reasons() {
-        let source = "#[test]\nfn a() {}\n#[tokio::test]\n#[ignore = \"nightly\"]\nasync fn b() {}\n#[ignore = \"x, y\"]\n#[test]\nfn c() {}";
+        let source = "#[test]\nfn a() {}\n#[tokio::test]\n#[ignore = \"nightly\"]\nasync fn b() \
+                      {}\n#[ignore = \"x, y\"]\n#[test]\nfn c() {}";
         assert_eq!(super::ignored(source).collect::<Vec<_>>(), [("b", "nightly"), ("c", "x, y")]);
     }
 }

@@ -68,7 +68,8 @@ pub(crate) fn run(tier: Tier) -> Result<ServerBuild> {
         .collect();
     ensure!(
         twice.is_empty(),
-        "these were compiled for the tests and again for the server; either a file changed meanwhile, or a test enables another feature:\n  {}",
+        "these were compiled for the tests and again for the server; either a file changed \
+         meanwhile, or a test enables another feature:\n  {}",
         twice.join("\n  ")
     );
     let binary = server

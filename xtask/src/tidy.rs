@@ -1,5 +1,5 @@
-//! House rules that a compiler does not know: the layer law, homes of heavy dependencies, module docs, `unsafe`, file sizes, dead links,
-//! and the two code walks of docs/ARCHITECTURE.md.
+//! House rules that a compiler does not know: the layer law, homes of heavy dependencies, module
+//! docs, `unsafe`, file sizes, dead links, and the two code walks of docs/ARCHITECTURE.md.
 
 use anyhow::{Context, Result, bail};
 use std::collections::BTreeMap;
@@ -166,7 +166,8 @@ fn source_rules(root: &Path, file: &Path, found: &mut Vec<String>) -> Result<()>
     if !text.trim_start().starts_with("//!") {
         found.push(format!("{name}: no module documentation at the top"));
     }
-    // There is one SQL front end. DataFusion can re-export the parser, so checking the manifests is not enough.
+    // There is one SQL front end. DataFusion can re-export the parser, so checking the manifests is
+    // not enough.
     let knows_sql = name.starts_with("src/sql/") || !name.starts_with("src/");
     for way in ["sqlparser::", "datafusion::sql::"] {
         if !knows_sql && text.contains(way) {
@@ -279,7 +280,8 @@ pub(crate) fn files(root: &Path, folders: &[&str], extension: &str) -> Result<Ve
 mod tests {
     #[test]
     fn types_of_every_public_visibility_are_found() {
-        let source = "pub struct A<T>(T);\nstruct B;\n  pub(in crate::x) enum C {\npub(super) type D = A;\npub struct $name;\npub fn e() {}";
+        let source = "pub struct A<T>(T);\nstruct B;\n  pub(in crate::x) enum C {\npub(super) \
+                      type D = A;\npub struct $name;\npub fn e() {}";
         assert_eq!(super::exported_types(source).collect::<Vec<_>>(), ["A", "C", "D"]);
     }
 }

@@ -244,7 +244,8 @@ fn a_failure_is_told_once_and_a_restart_helps() {
                 ArbiterNode::start(open, ChannelBudget::default(), 4096, all_jobs(2)).await;
             permit.add_permits(2);
             let (mut failures, mut last) = (0, None);
-            // The first report may take long: a panic writes its backtrace first. A second one would follow at once.
+            // The first report may take long: a panic writes its backtrace first. A second one
+            // would follow at once.
             let mut timeout = Duration::from_secs(60);
             while let Some(Some(event)) = clock::timeout(timeout, node.events.recv()).await {
                 if let ExecutorEvent::Failed { job, operator, attempt, .. } = event {
@@ -387,7 +388,8 @@ fn barriers_pass_under_load() {
         const ROWS: u64 = 4_000_000;
         let jobs = vec![graphs::table_job(2), graphs::source_job(2)];
         let start = clock::monotonic_nanos();
-        let mut node = ArbiterNode::start(flood(ROWS / 2, 4096), ChannelBudget::default(), 4096, jobs).await;
+        let mut node =
+            ArbiterNode::start(flood(ROWS / 2, 4096), ChannelBudget::default(), 4096, jobs).await;
         let (mut rows, mut latencies) = (0, Vec::new());
         while rows < ROWS {
             clock::sleep(Duration::from_millis(20)).await;
@@ -398,13 +400,17 @@ fn barriers_pass_under_load() {
         let seconds = (clock::monotonic_nanos() - start) as f64 / 1e9;
         latencies.sort();
         println!(
-            "{rows} rows through source, shuffle, aggregate and materialize in {seconds:.2} s: {:.2} M rows/s; barrier latency under load: median {} us, max {} us of {}",
+            "{rows} rows through source, shuffle, aggregate and materialize in {seconds:.2} s: \
+             {:.2} M rows/s; barrier latency under load: median {} us, max {} us of {}",
             rows as f64 / seconds / 1e6,
             latencies[latencies.len() / 2],
             latencies[latencies.len() - 1],
             latencies.len()
         );
-        assert!(latencies[latencies.len() / 2] < 500_000, "a barrier waits for bounded data only: {latencies:?} us");
+        assert!(
+            latencies[latencies.len() / 2] < 500_000,
+            "a barrier waits for bounded data only: {latencies:?} us"
+        );
         let view = read(&node.store, SOURCE_ROWS, node.last).await;
         assert_eq!(view.values().map(|v| v[0]).sum::<i64>(), rows as i64);
         node.stop().await;

@@ -1,4 +1,5 @@
-//! Dispatch: every row reaches the shard that owns it, once, and no more is in flight than the budget allows.
+//! Dispatch: every row reaches the shard that owns it, once, and no more is in flight than the
+//! budget allows.
 
 use super::graphs::kv;
 use crate::credit::{ChannelBudget, ChannelCredits};

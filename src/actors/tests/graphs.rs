@@ -135,7 +135,8 @@ fn call(function: AggFunction, argument: Option<usize>, output: DataType) -> Agg
     AggCall { function, argument, distinct: false, filter: None, output, multiset: None }
 }
 
-/// `count(*)` and `sum(other)` by one of two columns; the node, its state table and its output schema.
+/// `count(*)` and `sum(other)` by one of two columns; the node, its state table and its output
+/// schema.
 fn count_and_sum(
     operator: u32,
     state: u32,
@@ -210,7 +211,8 @@ pub fn source_job(parallelism: u32) -> Arc<Job> {
     job(SOURCE_VIEW, parallelism, graph)
 }
 
-/// `SELECT v, count(*), sum(k) FROM t GROUP BY v`, built together with the table (`backfill: None`) or later, reading what is there.
+/// `SELECT v, count(*), sum(k) FROM t GROUP BY v`, built together with the table (`backfill: None`)
+/// or later, reading what is there.
 pub fn agg_job(parallelism: u32, backfill: bool) -> Arc<Job> {
     let (agg, state, output) = count_and_sum(35, 31, AGG_VIEW, 1, false);
     let writer = materialize(36, AGG_VIEW, AGG_ROWS, MaterializeMode::Keyed, &output);

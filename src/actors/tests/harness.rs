@@ -57,7 +57,8 @@ impl SourceReader for RepeatingSource {
     }
 }
 
-/// Opens the source above. There are always two splits, whatever the number of shards: shard `i` reads `i` and, alone, both in turn.
+/// Opens the source above. There are always two splits, whatever the number of shards: shard `i`
+/// reads `i` and, alone, both in turn.
 pub fn repeating(limit: u64, batch: u64) -> OpenSource {
     Arc::new(move |o: SourceOpenParams| {
         async move {

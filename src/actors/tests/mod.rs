@@ -1,4 +1,5 @@
-//! Tests of the runtime as a whole: the deterministic loop against a naive model, and the same on arbiters.
+//! Tests of the runtime as a whole: the deterministic loop against a naive model, and the same on
+//! arbiters.
 
 mod arbiters;
 mod dispatching;
@@ -11,7 +12,8 @@ mod simulated;
 
 use std::sync::OnceLock;
 
-/// The runtime of all tests of this process: arbiters use the first one that is installed, so it must live as long as they do.
+/// The runtime of all tests of this process: arbiters use the first one that is installed, so it
+/// must live as long as they do.
 fn runtime() -> &'static tokio::runtime::Runtime {
     static RUNTIME: OnceLock<tokio::runtime::Runtime> = OnceLock::new();
     RUNTIME.get_or_init(|| {

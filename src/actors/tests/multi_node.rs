@@ -1,4 +1,5 @@
-//! Three nodes with real sockets between them: jobs whose shards are spread give what they give on one node, and a node that goes away fails them.
+//! Three nodes with real sockets between them: jobs whose shards are spread give what they give on
+//! one node, and a node that goes away fails them.
 #![allow(clippy::disallowed_methods, reason = "the test starts tasks on its own runtime")]
 
 use super::arbiters::{all_jobs, insert};

@@ -82,7 +82,8 @@ impl SimScheduler {
         self.added.lock().push(Box::pin(task));
     }
 
-    /// Polls one task that is woken, chosen by the seed. Waits for the store's I/O if none is; `false`: nothing happened for a while.
+    /// Polls one task that is woken, chosen by the seed. Waits for the store's I/O if none is;
+    /// `false`: nothing happened for a while.
     pub fn step(&mut self) -> bool {
         for _ in 0..2000 {
             let added: Vec<_> = std::mem::take(&mut *self.added.lock());

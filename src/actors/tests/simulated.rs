@@ -1,5 +1,6 @@
-//! The whole engine in the deterministic loop: random schedules, statements, barriers, jobs that join and leave, and rollbacks.
-//! At every collected barrier all views equal what a naive model computes.
+//! The whole engine in the deterministic loop: random schedules, statements, barriers, jobs that
+//! join and leave, and rollbacks. At every collected barrier all views equal what a naive model
+//! computes.
 
 use super::graphs::{
     self, AGG_ROWS, AGG_VIEW, JOIN_ROWS, JOIN_VIEW, SOURCE_ROWS, SOURCE_VIEW, TABLE, TABLE_ROWS,
@@ -51,7 +52,8 @@ struct EngineSimulation {
     agg_since: Option<Epoch>,
     agg_complete: bool,
     parallelism: u32,
-    /// Statement in flight of each client, and what succeeded in which epoch. Clients use keys of their own.
+    /// Statement in flight of each client, and what succeeded in which epoch. Clients use keys of
+    /// their own.
     clients: Vec<Option<(KeyChanges, BoxFuture<'static, Result<WriteReceipt>>)>>,
     history: Vec<(Epoch, KeyChanges)>,
     collected: usize,
@@ -359,7 +361,8 @@ impl EngineSimulation {
 
     /// Waits until nothing moves, then for a checkpoint and its commit.
     fn settle(&mut self, mutation: Option<BarrierMutation>) {
-        // Nothing compacts here, so a statement may be throttled on a real timer, which the scheduler does not see.
+        // Nothing compacts here, so a statement may be throttled on a real timer, which the
+        // scheduler does not see.
         block_on(self.store.admit(&[TABLE_ROWS], eddyline_env::clock::now()));
         self.poll_clients();
         while !self.sim.is_idle() {

@@ -1,4 +1,5 @@
-//! AWS Glue's schema registry. A message starts with the byte 3, a compression byte and the UUID of its schema version.
+//! AWS Glue's schema registry. A message starts with the byte 3, a compression byte and the UUID of
+//! its schema version.
 
 use super::{AwsIdentity, AwsService};
 use crate::access::{MAX_WHOLE_BYTES, too_large};

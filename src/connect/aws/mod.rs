@@ -1,4 +1,5 @@
-//! AWS identities, and calls of services that speak JSON. `signature` signs requests, and `glue` is the schema registry.
+//! AWS identities, and calls of services that speak JSON. `signature` signs requests, and `glue` is
+//! the schema registry.
 
 pub(crate) mod glue;
 pub(crate) mod signature;
@@ -26,7 +27,8 @@ const REJECTED_KEYS: [&str; 3] =
 
 static TEMPORARY_KEYS: CredentialCache<AwsKeys> = CredentialCache::new();
 
-/// Whether a connector would sign with the machine's credentials. Every [`AwsIdentity`] has a region in its clause.
+/// Whether a connector would sign with the machine's credentials. Every [`AwsIdentity`] has a
+/// region in its clause.
 pub(crate) fn uses_machine_identity(spec: &ConnectorSpec) -> bool {
     [&spec.options, &spec.encode_options]
         .iter()
@@ -124,7 +126,8 @@ impl AwsIdentity {
         Ok(TEMPORARY_KEYS.get(format!("{self:?}"), Box::pin(issue)).await?.0)
     }
 
-    /// Has temporary keys renewed early, because a service rejected them. Returns the error of the last renewal.
+    /// Has temporary keys renewed early, because a service rejected them. Returns the error of the
+    /// last renewal.
     pub fn invalidate_keys(&self) -> Option<Error> {
         TEMPORARY_KEYS.invalidate(&format!("{self:?}"))
     }
@@ -173,7 +176,8 @@ impl AwsIdentity {
     }
 }
 
-/// After its first line, the message about a wrong signature repeats the request with its session token.
+/// After its first line, the message about a wrong signature repeats the request with its session
+/// token.
 fn first_line(message: &str) -> &str {
     message.lines().next().unwrap_or_default()
 }

@@ -1,4 +1,5 @@
-//! Signature Version 4. The signer of opendal presigns only with an unsigned payload, which MSK refuses.
+//! Signature Version 4. The signer of opendal presigns only with an unsigned payload, which MSK
+//! refuses.
 
 use eddyline_formats::{to_base64_url, to_hex};
 use eddyline_objects::AwsKeys;
@@ -98,7 +99,8 @@ impl<'a> AwsSignature<'a> {
     }
 }
 
-/// The OAUTHBEARER token of MSK, which is a presigned URL, and its expiry. It expires with its keys at the latest.
+/// The OAUTHBEARER token of MSK, which is a presigned URL, and its expiry. It expires with its keys
+/// at the latest.
 pub(crate) fn msk_token(keys: &AwsKeys, region: &str, now_ms: u64) -> (String, u64) {
     let signer = AwsSignature::new(keys, region, "kafka-cluster", now_ms);
     let host = format!("kafka.{region}.amazonaws.com");

@@ -1,7 +1,8 @@
-//! The ClickHouse sink, over HTTP. `table` matches columns and checks the engine, `types` and `row_binary` encode values.
+//! The ClickHouse sink, over HTTP. `table` matches columns and checks the engine, `types` and
+//! `row_binary` encode values.
 //!
-//! Upserts carry a rising version, so a repeat changes nothing. Appends rely on insert deduplication, which needs the same batch again:
-//! its bounds go into a progress table first.
+//! Upserts carry a rising version, so a repeat changes nothing. Appends rely on insert
+//! deduplication, which needs the same batch again: its bounds go into a progress table first.
 
 mod row_binary;
 mod table;
@@ -21,7 +22,8 @@ use std::time::Duration;
 use table::ClickHouseTable;
 
 const TOO_MANY_PARTS: u32 = 252;
-/// Exceptions about a row: it violates a constraint, its JSON is invalid, or a computed column cannot parse, convert or divide its values.
+/// Exceptions about a row: it violates a constraint, its JSON is invalid, or a computed column
+/// cannot parse, convert or divide its values.
 const ROW_EXCEPTIONS: [u32; 21] =
     [469, 117, 6, 26, 27, 32, 38, 41, 69, 70, 72, 131, 153, 349, 376, 395, 407, 467, 675, 676, 691];
 /// Merges need time to catch up.
@@ -125,7 +127,8 @@ impl ClickHouseClient {
 
     /// `body` is a statement, and after a line break its data.
     async fn send(&self, body: Vec<u8>, settings: &[(&str, &str)]) -> Result<ServiceResponse> {
-        // Without the first, an error may follow status 200. With asynchronous inserts, a success may not be durable.
+        // Without the first, an error may follow status 200. With asynchronous inserts, a success
+        // may not be durable.
         let settings = [&[("wait_end_of_query", "1"), ("async_insert", "0")], settings].concat();
         let request = self.http.request(reqwest::Method::POST, &[], &settings);
         self.http
@@ -177,7 +180,8 @@ impl ClickHouseClient {
             .ok_or_else(|| self.failure(&response))
     }
 
-    /// The last row of a sink in the progress table: its number, and the bounds of a batch. They are equal once that is inserted.
+    /// The last row of a sink in the progress table: its number, and the bounds of a batch. They
+    /// are equal once that is inserted.
     async fn progress(&self, table: &str, sink: &str) -> Result<Option<[i64; 3]>> {
         let query = format!(
             "SELECT number, start, end FROM {} WHERE sink = {} ORDER BY number DESC LIMIT 1",
@@ -201,17 +205,21 @@ pub(crate) async fn check_connection(sink: ConnectorSpec) -> Result<Vec<String>>
         let [database, name] =
             [&client.spec.database, &client.spec.table].map(|name| quoted(name, '\''));
         let moving = format!(
-            "SELECT name FROM system.columns WHERE database = {database} AND table = {name} AND is_in_partition_key AND NOT is_in_sorting_key"
+            "SELECT name FROM system.columns WHERE database = {database} AND table = {name} AND \
+             is_in_partition_key AND NOT is_in_sorting_key"
         );
         for [column] in client.query(moving).await? {
-            warnings
-                .push(format!("the table is partitioned by column \"{column}\": if its value changes, merges keep the row's old version"));
+            warnings.push(format!(
+                "the table is partitioned by column \"{column}\": if its value changes, merges \
+                 keep the row's old version"
+            ));
         }
     }
     if let Some(progress) = &client.spec.progress_table
         && client.progress(progress, "").await.is_err()
     {
-        let definition = "(sink String, number Int64, start Int64, end Int64) ENGINE = ReplacingMergeTree(number) ORDER BY sink";
+        let definition = "(sink String, number Int64, start Int64, end Int64) ENGINE = \
+                          ReplacingMergeTree(number) ORDER BY sink";
         let created = client
             .execute(format!(
                 "CREATE TABLE IF NOT EXISTS {} {definition}",
@@ -303,7 +311,8 @@ impl SinkWriter for ClickHouseWriter {
             return Ok(SinkWriteOutcome::rejecting(rejected));
         }
         self.record(changes.start(), changes.end).await?;
-        // Without a token, two batches of equal rows would count as one. A repeated upsert may follow an older one, and must not be dropped.
+        // Without a token, two batches of equal rows would count as one. A repeated upsert may
+        // follow an older one, and must not be dropped.
         let attempt = if self.client.spec.is_upsert { eddyline_env::random::next_u64() } else { 0 };
         let token = format!(
             "{}-{}-{}-{attempt:x}",

@@ -1,4 +1,5 @@
-//! Values in the RowBinary format. In a text format the server would wrap, clamp or round what does not fit, without an error.
+//! Values in the RowBinary format. In a text format the server would wrap, clamp or round what does
+//! not fit, without an error.
 
 use super::types::{ClickHouseType, member_of};
 use arrow::datatypes::i256;

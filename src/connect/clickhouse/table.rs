@@ -12,7 +12,8 @@ use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, Result, SqlState, SqlType};
 use std::collections::BTreeSet;
 
-const UPSERT_ENGINE: &str = "Use ENGINE = ReplacingMergeTree(version, is_deleted), with a UInt64 and a UInt8 column that the sink does not have.";
+const UPSERT_ENGINE: &str = "Use ENGINE = ReplacingMergeTree(version, is_deleted), with a UInt64 \
+                             and a UInt8 column that the sink does not have.";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ColumnContent {
@@ -30,7 +31,8 @@ struct FilledColumn {
 
 pub(super) struct ClickHouseTable {
     columns: Vec<FilledColumn>,
-    /// The INSERT, and the names and types with which its data begins. The server refuses it if the table has changed.
+    /// The INSERT, and the names and types with which its data begins. The server refuses it if the
+    /// table has changed.
     pub header: Vec<u8>,
     pub settings: Vec<(&'static str, &'static str)>,
     pub is_replicated: bool,
@@ -101,7 +103,10 @@ async fn check_deduplication(
         SqlState::NOT_IN_PREREQUISITE_STATE,
         format!("the {engine} table does not deduplicate inserts, so a retry could double rows"),
     )
-    .with_hint(format!("Run ALTER TABLE ... MODIFY SETTING {setting} = 1000 on a MergeTree table, or set exactly_once = 'false'.")))
+    .with_hint(format!(
+        "Run ALTER TABLE ... MODIFY SETTING {setting} = 1000 on a MergeTree table, or set \
+         exactly_once = 'false'."
+    )))
 }
 
 /// `described` has the name, type and kind of default of each column.
@@ -166,8 +171,10 @@ impl ClickHouseTable {
         let [database, table] =
             [&client.spec.database, &client.spec.table].map(|name| quoted(name, '\''));
         let name = client.qualified(&client.spec.table);
-        let found = client
-            .query(format!("SELECT engine, engine_full, sorting_key FROM system.tables WHERE database = {database} AND name = {table}"));
+        let found = client.query(format!(
+            "SELECT engine, engine_full, sorting_key FROM system.tables WHERE database = \
+             {database} AND name = {table}"
+        ));
         let missing = || {
             Error::user(
                 SqlState::UNDEFINED_TABLE,
@@ -176,7 +183,10 @@ impl ClickHouseTable {
         };
         let [engine, definition, sorting_key] = found.await?.pop().ok_or_else(missing)?;
         let described = client
-            .query(format!("SELECT name, type, default_kind FROM system.columns WHERE database = {database} AND table = {table}"))
+            .query(format!(
+                "SELECT name, type, default_kind FROM system.columns WHERE database = {database} \
+                 AND table = {table}"
+            ))
             .await?;
         let own = sink
             .columns

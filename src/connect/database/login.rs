@@ -46,7 +46,8 @@ pub(crate) struct DatabaseLogin {
 }
 
 impl DatabaseLogin {
-    /// Parses the options. The option names for host, user and database differ between sources and sinks.
+    /// Parses the options. The option names for host, user and database differ between sources and
+    /// sinks.
     pub fn parse(
         options: &mut OptionReader<'_>,
         dialect: DatabaseDialect,

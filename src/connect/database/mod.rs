@@ -1,7 +1,7 @@
 //! CDC sources and sinks for PostgreSQL and MySQL, and the source for MongoDB.
 //!
-//! Reading order: `login` (how a server is reached), [`cdc`] (what all sources share), `sink` (what both sinks share), then `postgres`,
-//! `mysql` and `mongodb`.
+//! Reading order: `login` (how a server is reached), [`cdc`] (what all sources share), `sink` (what
+//! both sinks share), then `postgres`, `mysql` and `mongodb`.
 
 pub mod cdc;
 mod login;

@@ -1,7 +1,7 @@
 //! The `datagen` connector: synthetic rows at a configurable rate.
 //!
-//! Every value is a pure function of its row number, the column's seed and, for times, the base time that is stored with the
-//! offset: a replay from an offset gives the same rows.
+//! Every value is a pure function of its row number, the column's seed and, for times, the base
+//! time that is stored with the offset: a replay from an offset gives the same rows.
 
 mod field;
 

@@ -1,4 +1,5 @@
-//! Reads one Avro container file, block by block. The offset is the byte of a block and the number of a record in it.
+//! Reads one Avro container file, block by block. The offset is the byte of a block and the number
+//! of a record in it.
 
 use super::content::RANGE_BYTES;
 use super::offset::FileOffset;
@@ -44,7 +45,8 @@ fn cut() -> Error {
 }
 
 impl AvroFile {
-    /// The inner error means that the file is not an Avro container for these columns. `None` means that its header is incomplete.
+    /// The inner error means that the file is not an Avro container for these columns. `None` means
+    /// that its header is incomplete.
     pub(super) async fn open(
         opener: &FileOpener,
         mut state: FileOffset,
@@ -154,7 +156,8 @@ impl AvroFile {
         )))
     }
 
-    /// The offset to fetch up to for the next block; `None` if the block is buffered or the file has ended.
+    /// The offset to fetch up to for the next block; `None` if the block is buffered or the file
+    /// has ended.
     fn missing(&self) -> Result<Option<u64>> {
         let (left, known) =
             (self.state.size.saturating_sub(self.state.at), self.buffer.len() as u64);

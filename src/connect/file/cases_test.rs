@@ -172,7 +172,8 @@ async fn ndjson_files() {
     check("unterminated.ndjson", &[ALPHA], &["2: inside a string"]).await;
 }
 
-/// Reads an unbounded source until the expected rows and errors arrive, then briefly checks for extra ones.
+/// Reads an unbounded source until the expected rows and errors arrive, then briefly checks for
+/// extra ones.
 async fn drain(
     reader: &mut dyn SourceReader,
     want_rows: usize,

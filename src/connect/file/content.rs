@@ -24,7 +24,8 @@ pub(super) struct FileContent {
 }
 
 impl FileContent {
-    /// The next piece, or an empty one at the end. The inner error says why the rest of the file is unreadable.
+    /// The next piece, or an empty one at the end. The inner error says why the rest of the file is
+    /// unreadable.
     pub(super) async fn next(&mut self) -> Result<Result<Bytes>> {
         loop {
             if self.input.is_empty() && !self.unfetched.is_empty() {

@@ -92,7 +92,8 @@ impl FileOpener {
         Ok(warning)
     }
 
-    /// Whether a text field fills a date column, given the names and SQL types of a binary file's fields.
+    /// Whether a text field fills a date column, given the names and SQL types of a binary file's
+    /// fields.
     pub(super) fn has_dates_as_text(&self, fields: &[(String, String)]) -> bool {
         let texts = BTreeSet::from_iter(
             fields
@@ -105,7 +106,8 @@ impl FileOpener {
         })
     }
 
-    /// Notes the order in the offset, unless the options give it. Returns a warning if it stays unknown, and the month is taken to come first.
+    /// Notes the order in the offset, unless the options give it. Returns a warning if it stays
+    /// unknown, and the month is taken to come first.
     pub(super) async fn detect_date_order(
         &self,
         state: &mut FileOffset,
@@ -119,7 +121,8 @@ impl FileOpener {
             (*known.last.lock(), state.day_first) = (Some(order), Some(order == DateOrder::Dmy));
         }
         known.tailed.extend((self.spec.mode == FileReadMode::Append).then(|| self.name.clone()));
-        let hint = "Set the option date_order to 'dmy', 'mdy' or 'ymd'. Without it, a source reads the month first.";
+        let hint = "Set the option date_order to 'dmy', 'mdy' or 'ymd'. Without it, a source \
+                    reads the month first.";
         Ok(order.err().filter(|_| state.at == 0).map(|error| {
             decode_error("decode", &error.with_hint(hint), None, &self.split(), None, None)
         }))
@@ -156,7 +159,8 @@ impl FileOpener {
         Ok(evidence.order())
     }
 
-    /// Reads a file with its dates as text, until one is conclusive or they turn out to have another format.
+    /// Reads a file with its dates as text, until one is conclusive or they turn out to have
+    /// another format.
     fn observe_dates<'a>(
         &'a self,
         name: &'a str,

@@ -1,4 +1,5 @@
-//! `COPY ... TO 'file'`: the rows of one query as a Parquet file, which appears only when it is complete.
+//! `COPY ... TO 'file'`: the rows of one query as a Parquet file, which appears only when it is
+//! complete.
 
 use super::FileLocation;
 use super::output::{parquet_encoder, portable_rows};

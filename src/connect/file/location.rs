@@ -14,8 +14,9 @@ pub(crate) struct FileLocation {
     pub(crate) pattern: GlobPattern,
 }
 
-/// A shell pattern: `*` and `?` stay inside a folder, `**` crosses folders, `[a-z]`, `[!a-z]`, `{a,b}`, `\` escapes.
-/// Names that start with a dot, and folders that start with `_`, are matched only by patterns that say so.
+/// A shell pattern: `*` and `?` stay inside a folder, `**` crosses folders, `[a-z]`, `[!a-z]`,
+/// `{a,b}`, `\` escapes. Names that start with a dot, and folders that start with `_`, are matched
+/// only by patterns that say so.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct GlobPattern {
     /// The pattern after brace expansion.
@@ -36,7 +37,8 @@ const MAX_BRACES: usize = 100;
 const MAX_PATTERN: usize = 4096;
 
 impl FileLocation {
-    /// Parses a plain path (made absolute), `fs:///dir/*.csv` or `s3://bucket/prefix/*.csv?region=..`.
+    /// Parses a plain path (made absolute), `fs:///dir/*.csv` or
+    /// `s3://bucket/prefix/*.csv?region=..`.
     pub(crate) fn parse(text: &str) -> Result<Self> {
         let wrong = |why: &str| crate::options::invalid("path", text, why);
         let (store_url, shown_prefix, names) = match text.split_once("://") {
@@ -66,7 +68,8 @@ impl FileLocation {
                 if scheme != "memory" && eddyline_objects::CloudService::of(text).is_none() =>
             {
                 return Err(wrong(
-                    "a path, fs:///dir/.., s3://bucket/.., azblob://container/.. or gcs://bucket/..",
+                    "a path, fs:///dir/.., s3://bucket/.., azblob://container/.. or \
+                     gcs://bucket/..",
                 ));
             }
             Some((scheme, rest)) => {
@@ -239,8 +242,8 @@ impl GlobMatcher<'_> {
     }
 }
 
-/// Whether wildcards skip a name's first component. Writers keep unfinished files and manifests in folders such as `_temporary`;
-/// `_column=value` is a partition.
+/// Whether wildcards skip a name's first component. Writers keep unfinished files and manifests in
+/// folders such as `_temporary`; `_column=value` is a partition.
 fn is_hidden(name: &[char]) -> bool {
     let is_folder = || name.iter().find(|c| matches!(c, '/' | '=')) == Some(&'/');
     name.first() == Some(&'.')

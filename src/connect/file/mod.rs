@@ -1,9 +1,11 @@
-//! The `file` connector: CSV, JSON, Avro and Parquet files below a path or URL, as a source and as a sink.
+//! The `file` connector: CSV, JSON, Avro and Parquet files below a path or URL, as a source and as
+//! a sink.
 //!
-//! Reading order: [`spec`] (options), `location` (path and pattern), [`reader`] (file discovery), [`open`] (opening and resuming),
-//! [`content`] (decompression), [`text`], [`avro`] and [`parquet`] with the decoders of `eddyline_formats`, [`offset`] (saved state),
-//! [`fetch`] (store requests), `replay` (REPLAY ERRORS), `date_order`, `snapshot` (files that a statement reads);
-//! for sinks [`sink`], [`partition`] and [`output`]; `export` for COPY.
+//! Reading order: [`spec`] (options), `location` (path and pattern), [`reader`] (file discovery),
+//! [`open`] (opening and resuming), [`content`] (decompression), [`text`], [`avro`] and [`parquet`]
+//! with the decoders of `eddyline_formats`, [`offset`] (saved state), [`fetch`] (store requests),
+//! `replay` (REPLAY ERRORS), `date_order`, `snapshot` (files that a statement reads); for sinks
+//! [`sink`], [`partition`] and [`output`]; `export` for COPY.
 
 mod avro;
 mod content;

@@ -12,7 +12,8 @@ pub(crate) const HEAD_BYTES: u64 = 4096;
 /// Stored as JSON in the source's offset table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FileOffset {
-    /// Byte of the next record in the decompressed UTF-8 text (CSV, JSON), byte of the next block (Avro), or number of rows read (Parquet).
+    /// Byte of the next record in the decompressed UTF-8 text (CSV, JSON), byte of the next block
+    /// (Avro), or number of rows read (Parquet).
     pub(crate) at: u64,
     /// 1-based line of the next record; for Avro its number in its block; 0 for Parquet.
     #[serde(default)]
@@ -34,7 +35,8 @@ pub(crate) struct FileOffset {
     /// Nothing is left to read (in append mode: for now).
     #[serde(default)]
     pub(crate) done: bool,
-    /// The file was rewritten, deleted or unreadable, which is recorded once. It is retried only if it changes and none of it was read.
+    /// The file was rewritten, deleted or unreadable, which is recorded once. It is retried only if
+    /// it changes and none of it was read.
     #[serde(default)]
     pub(crate) abandoned: bool,
     /// The detected order of its dates.

@@ -151,9 +151,18 @@ impl FileOpener {
         let mut state = FileOffset::start(&info, &head);
         if let Some(saved) = self.saved.as_ref().filter(|saved| saved.at > 0) {
             if !self.continues(saved, &info, &head).await? {
-                let error = Error::user(SqlState::DATA_EXCEPTION, "the file was rewritten after it was read; its new content is not read")
-                    .with_detail(format!("size {} then, {} now; {} bytes or rows were read", saved.size, info.size_bytes, saved.at))
-                    .with_hint("Write new data to a file with a new name, or load it again with a function such as read_csv().");
+                let error = Error::user(
+                    SqlState::DATA_EXCEPTION,
+                    "the file was rewritten after it was read; its new content is not read",
+                )
+                .with_detail(format!(
+                    "size {} then, {} now; {} bytes or rows were read",
+                    saved.size, info.size_bytes, saved.at
+                ))
+                .with_hint(
+                    "Write new data to a file with a new name, or load it again with a function \
+                     such as read_csv().",
+                );
                 return Ok(FileOpenOutcome::Abandoned(
                     saved.clone().seen(&info).abandon(),
                     self.record(&error),
@@ -233,7 +242,8 @@ impl FileOpener {
         })
     }
 
-    /// At least `wanted` bytes of text. A compressed file is read to its end, to detect corruption or a decompression bomb before any row.
+    /// At least `wanted` bytes of text. A compressed file is read to its end, to detect corruption
+    /// or a decompression bomb before any row.
     pub(super) async fn text_head(
         &self,
         size: u64,
@@ -266,7 +276,8 @@ impl FileOpener {
         Ok(check_is_text(&text.bytes).map(|()| text))
     }
 
-    /// Finds the header or the layout; reads more of the file while the header is longer than what is known.
+    /// Finds the header or the layout; reads more of the file while the header is longer than what
+    /// is known.
     pub(super) async fn text_start(
         &self,
         size: u64,

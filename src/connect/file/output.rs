@@ -128,7 +128,8 @@ fn portable_fields(fields: &Fields, arrays: &[ArrayRef]) -> Result<(Fields, Vec<
     Ok((fields.into(), arrays))
 }
 
-/// A column in types that other programs read. Parquet's INTERVAL has no sign and no microseconds, so intervals are text.
+/// A column in types that other programs read. Parquet's INTERVAL has no sign and no microseconds,
+/// so intervals are text.
 fn portable(name: &str, array: &ArrayRef) -> Result<(Field, ArrayRef)> {
     let of = array.data_type();
     let converted: ArrayRef = match of {

@@ -1,6 +1,8 @@
-//! Reads one Parquet file: row groups are fetched and decoded one after another, and columns are matched by name.
+//! Reads one Parquet file: row groups are fetched and decoded one after another, and columns are
+//! matched by name.
 //!
-//! The offset is the number of rows read. A value that does not fit its column makes an error record of its row.
+//! The offset is the number of rows read. A value that does not fit its column makes an error
+//! record of its row.
 
 use super::fetch::{FetchedRange, SourceStore, fetch};
 use super::offset::FileOffset;
@@ -122,7 +124,8 @@ impl ParquetFile {
             .1)
     }
 
-    /// Opens the file and skips `state.at` rows. Fails if it is not a Parquet file with these columns.
+    /// Opens the file and skips `state.at` rows. Fails if it is not a Parquet file with these
+    /// columns.
     pub(super) async fn open(opener: &FileOpener, mut state: FileOffset) -> Result<Self> {
         let mut reader = ObjectReader {
             store: opener.store.clone(),
@@ -193,7 +196,8 @@ impl ParquetFile {
         })
     }
 
-    /// The next rows, or `None` at the end. Cancel-safe: what was decoded is kept in `self` before anything is given.
+    /// The next rows, or `None` at the end. Cancel-safe: what was decoded is kept in `self` before
+    /// anything is given.
     pub(crate) async fn next(&mut self, max_rows: usize) -> Result<Option<SourceBatch>> {
         if self.state.done {
             return Ok(None);

@@ -50,7 +50,8 @@ pub(super) fn parse(text: &str, columns: &[ColumnDef]) -> Result<Vec<PartitionLe
         invalid(
             "partition_by",
             text,
-            "columns of the sink, or year(), month(), day() or hour() of a date or timestamp column",
+            "columns of the sink, or year(), month(), day() or hour() of a date or timestamp \
+             column",
         )
     };
     text.split(',').map(|part| level(part.trim()).ok_or_else(wrong)).collect()

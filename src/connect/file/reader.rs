@@ -21,7 +21,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// An unterminated last line is accepted after this multiple of `settle`: a writer that paused mid-line would leave a truncated value.
+/// An unterminated last line is accepted after this multiple of `settle`: a writer that paused
+/// mid-line would leave a truncated value.
 const TAIL_SETTLES: u32 = 10;
 /// How often a waiting reader checks for a store outage.
 const OUTAGE_CHECK: Duration = Duration::from_secs(1);
@@ -42,7 +43,8 @@ pub(crate) struct FileReader {
     count: u32,
     /// Files read or begun, by split name.
     states: BTreeMap<String, FileOffset>,
-    /// Each file's last listed metadata and when that was first seen, to detect files still being written.
+    /// Each file's last listed metadata and when that was first seen, to detect files still being
+    /// written.
     seen: BTreeMap<String, (ObjectInfo, Instant)>,
     /// Links to forbidden files that have been reported. They are read once their target changes.
     refused: BTreeSet<String>,
@@ -57,7 +59,8 @@ pub(crate) struct FileReader {
     is_unfinished: bool,
     /// If set, batches report the backlog, and every listing without new files emits a batch.
     has_watermark: bool,
-    /// Unsettled files from the first listing. Later files do not hold back the watermark, or a steady writer would stall it.
+    /// Unsettled files from the first listing. Later files do not hold back the watermark, or a
+    /// steady writer would stall it.
     settling: Vec<String>,
     is_caught_up: bool,
     missing_columns: MissingColumns,
@@ -328,7 +331,8 @@ impl FileReader {
         }
     }
 
-    /// Reports the backlog, since an unread file may contain any event time. One new file suffices; grown files have their own watermarks.
+    /// Reports the backlog, since an unread file may contain any event time. One new file suffices;
+    /// grown files have their own watermarks.
     fn with_backlog(&self, batch: SourceBatch) -> SourceBatch {
         if !self.has_watermark {
             return batch;

@@ -16,7 +16,8 @@ use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Decodes error records with the current columns. Returns the decoded rows and the remaining errors.
+/// Decodes error records with the current columns. Returns the decoded rows and the remaining
+/// errors.
 pub(crate) async fn replay(
     spec: &ConnectorSpec,
     defaults: &ColumnDefaults,

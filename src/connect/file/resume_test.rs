@@ -1,4 +1,5 @@
-//! A reader that is stopped and resumed anywhere gives the rows and errors of one that never stopped: checked on random files.
+//! A reader that is stopped and resumed anywhere gives the rows and errors of one that never
+//! stopped: checked on random files.
 
 use super::cases_test::{errors, read_all, rows, spec};
 use crate::{Offsets, SourceBatch};
@@ -14,7 +15,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Reads with a new reader after random batches, drops calls in the middle, forgets batches that were not "committed".
+/// Reads with a new reader after random batches, drops calls in the middle, forgets batches that
+/// were not "committed".
 async fn read_with_stops(
     spec: &ConnectorSpec,
     shards: u32,
@@ -34,7 +36,8 @@ async fn read_with_stops(
                     reader.next(7).await.is_ok() && std::future::pending().await
                 })
                 .await as Option<bool>;
-                // What it may have read is lost with it: as after a crash, a new reader goes on at the offsets.
+                // What it may have read is lost with it: as after a crash, a new reader goes on at
+                // the offsets.
                 reader = crate::open(
                     spec,
                     crate::ReaderStart::new(unfinished[at], shards, offsets.clone()),

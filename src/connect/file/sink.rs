@@ -1,8 +1,9 @@
 //! The exactly-once file sink.
 //!
-//! Before a batch is written, a manifest named after its first position claims its range. The manifest is created only if absent, and
-//! determines the files' names and contents. A repeat of the batch, after a crash or by a concurrent writer, therefore writes the same
-//! files. A second object marks the batch as complete. Data files are never replaced or deleted.
+//! Before a batch is written, a manifest named after its first position claims its range. The
+//! manifest is created only if absent, and determines the files' names and contents. A repeat of
+//! the batch, after a crash or by a concurrent writer, therefore writes the same files. A second
+//! object marks the batch as complete. Data files are never replaced or deleted.
 
 use super::partition;
 use super::sink_spec::FileSinkSpec;
@@ -20,7 +21,8 @@ use futures::{StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The manifest directory, inside the sink's. Data set readers skip names that start with an underscore.
+/// The manifest directory, inside the sink's. Data set readers skip names that start with an
+/// underscore.
 pub(super) const MANIFESTS: &str = "_eddyline/";
 /// The suffix of a batch's completion marker.
 const DONE: &str = ".done";

@@ -1,6 +1,8 @@
-//! Files that one statement reads: to infer their columns, for `read_csv()` and its like, or from an upload.
+//! Files that one statement reads: to infer their columns, for `read_csv()` and its like, or from
+//! an upload.
 //!
-//! Unlike a source, a statement does not wait for files or for the store, and fails at the first bad record.
+//! Unlike a source, a statement does not wait for files or for the store, and fails at the first
+//! bad record.
 
 use super::fetch::SourceStore;
 use super::open::{FileOpenOutcome, FileOpener, OpenFile};
@@ -126,7 +128,8 @@ impl FileSnapshot {
         })
     }
 
-    /// Infers the columns from a sample of the files. Fields named as one of `text_columns` are text.
+    /// Infers the columns from a sample of the files. Fields named as one of `text_columns` are
+    /// text.
     pub async fn infer(&self, text_columns: &[String]) -> Result<InferredSchema> {
         let spec = FileSpec::parse(&self.spec)?;
         let mut sampler = SchemaSampler::new(spec.encoding.locale());

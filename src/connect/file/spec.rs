@@ -58,7 +58,8 @@ pub(crate) struct FileSpec {
     pub(crate) mode: FileReadMode,
     /// Time between two listings.
     pub(crate) poll_interval: Duration,
-    /// A file that was modified less than this ago may still be being written, and waits (immutable mode).
+    /// A file that was modified less than this ago may still be being written, and waits (immutable
+    /// mode).
     pub(crate) settle: Duration,
     /// Ends when the files of the first listing are read.
     pub(crate) bounded: bool,

@@ -1,4 +1,5 @@
-//! Where the files of a source or sink are: `path` in our spelling (`file`), or RisingWave's options (`fs`, `s3`, `azblob`, `gcs`).
+//! Where the files of a source or sink are: `path` in our spelling (`file`), or RisingWave's
+//! options (`fs`, `s3`, `azblob`, `gcs`).
 
 use super::location::FileLocation;
 use crate::options::{OptionReader, invalid};
@@ -61,7 +62,11 @@ pub(super) fn path(
         "fs" => return Ok(options.required("fs.path", "the folder")?.to_owned()),
         _ if is_source => {
             return Ok(options
-                .required("path", "a path or URL such as '/dir/flights-*.csv' or 's3://bucket/prefix/*.parquet?region=..'")?
+                .required(
+                    "path",
+                    "a path or URL such as '/dir/flights-*.csv' or \
+                     's3://bucket/prefix/*.parquet?region=..'",
+                )?
                 .to_owned());
         }
         _ => {

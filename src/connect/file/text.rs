@@ -1,7 +1,9 @@
-//! Reads one CSV or JSON file: prefetches ranges, splits and decodes records, and tracks byte and line.
+//! Reads one CSV or JSON file: prefetches ranges, splits and decodes records, and tracks byte and
+//! line.
 //!
-//! Invariant: which rows and errors a record gives depends only on the bytes from its start, never on how the bytes were
-//! cut into ranges or batches; so a reader that resumes at a saved offset gives what the first one would have given.
+//! Invariant: which rows and errors a record gives depends only on the bytes from its start, never
+//! on how the bytes were cut into ranges or batches; so a reader that resumes at a saved offset
+//! gives what the first one would have given.
 
 use super::content::FileContent;
 use super::offset::FileOffset;
@@ -51,7 +53,8 @@ pub(crate) struct TextFile {
     max_record_bytes: usize,
     state: FileOffset,
     is_over: bool,
-    /// Bytes fetched and not yet decoded, from `position` on; `buffer[0]` is the text's byte `buffer_at`.
+    /// Bytes fetched and not yet decoded, from `position` on; `buffer[0]` is the text's byte
+    /// `buffer_at`.
     buffer: Vec<u8>,
     buffer_at: u64,
     position: usize,
@@ -138,7 +141,8 @@ impl TextFile {
         file
     }
 
-    /// The next rows, or `None` when the file holds no more (for now). Cancel-safe: nothing is decoded before an await.
+    /// The next rows, or `None` when the file holds no more (for now). Cancel-safe: nothing is
+    /// decoded before an await.
     pub(crate) async fn next(&mut self, max_rows: usize) -> Result<Option<SourceBatch>> {
         while !self.is_over {
             let stop = self.decode(max_rows.max(1));
@@ -181,7 +185,8 @@ impl TextFile {
         Ok(None)
     }
 
-    /// Warnings for columns that no field of the last batch fills. For CSV they were already raised from the header.
+    /// Warnings for columns that no field of the last batch fills. For CSV they were already raised
+    /// from the header.
     pub(super) fn missing_columns(&mut self, missing: &mut MissingColumns) -> Vec<ErrorRecord> {
         match self.lines {
             TextDecoder::Json(..) => missing.observe(&mut self.columns, || {
@@ -215,7 +220,8 @@ impl TextFile {
         Ok(SourceBatch::new(self.columns.finish()?, std::mem::take(&mut self.errors), offsets))
     }
 
-    /// Decodes records of the buffer until the batch is full or the buffer has no further whole one.
+    /// Decodes records of the buffer until the batch is full or the buffer has no further whole
+    /// one.
     fn decode(&mut self, max_rows: usize) -> DecodeStop {
         let last = self.tail == LastLinePolicy::Final && self.fetched >= self.size;
         let start = self.position;
@@ -261,7 +267,10 @@ impl TextFile {
             && error.hint().is_none()
             && !error.message().contains("0x00");
         let error = if is_charset {
-            error.with_hint("If the file is not UTF-8, set the option encoding after ENCODE, such as 'win1252'.")
+            error.with_hint(
+                "If the file is not UTF-8, set the option encoding after ENCODE, such as \
+                 'win1252'.",
+            )
         } else {
             error
         };

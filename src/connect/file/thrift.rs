@@ -1,7 +1,8 @@
 //! Repairs a Parquet footer in which a writer used nonstandard field numbers.
 //!
-//! Thrift skips a field whose type is not the expected one. The `parquet` crate does not look at the type, so it misreads the rest of a footer
-//! in which Dremio has put a list where later versions of the format have a number. Those fields only describe indexes, and are cut out.
+//! Thrift skips a field whose type is not the expected one. The `parquet` crate does not look at
+//! the type, so it misreads the rest of a footer in which Dremio has put a list where later
+//! versions of the format have a number. Those fields only describe indexes, and are cut out.
 
 use std::ops::Range;
 

@@ -1,4 +1,5 @@
-//! The `iceberg` connector, over `eddyline_iceberg`: its `options`, the `sink`, the `source`, and `query` for SELECT.
+//! The `iceberg` connector, over `eddyline_iceberg`: its `options`, the `sink`, the `source`, and
+//! `query` for SELECT.
 
 mod options;
 pub(crate) mod query;

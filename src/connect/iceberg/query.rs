@@ -1,4 +1,5 @@
-//! An Iceberg table as a statement reads it: at one snapshot, and with an error at the first bad value.
+//! An Iceberg table as a statement reads it: at one snapshot, and with an error at the first bad
+//! value.
 
 use super::source::IcebergSourceSpec;
 use crate::access::AccessPolicy;
@@ -109,7 +110,8 @@ impl IcebergQuery {
 
     /// The field that a column reads.
     pub(super) fn field(&self, column: &ColumnDef, all: &[ColumnDef]) -> Result<NestedField> {
-        // A name may have passed to another field. A relation with names that the snapshot lacks means today's.
+        // A name may have passed to another field. A relation with names that the snapshot lacks
+        // means today's.
         let has_all = |older: &&TableSnapshot| {
             all.iter().all(|own| {
                 self.table.metadata.columns(Some(older)).iter().any(|field| field.name == own.name)

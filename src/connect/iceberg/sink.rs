@@ -22,7 +22,8 @@ pub const REPEATED_COLUMNS: &str = "table.columns";
 /// Likewise: the ID of the first of its predecessors.
 pub const FIRST_SINK: &str = "table.id";
 const DAY: Duration = Duration::from_secs(86_400);
-/// A table that the sink creates keeps its snapshots for so many commit intervals, which bounds its metadata.
+/// A table that the sink creates keeps its snapshots for so many commit intervals, which bounds its
+/// metadata.
 const KEPT_COMMITS: u32 = 1000;
 
 struct IcebergSinkSpec {

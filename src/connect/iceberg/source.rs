@@ -107,7 +107,10 @@ struct ReadPosition {
 
 fn stopped(why: impl std::fmt::Display) -> Error {
     Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, format!("the source has stopped: {why}"))
-        .with_hint("CREATE OR REPLACE SOURCE takes up changed columns. Otherwise, create the views or the table that read it again.")
+        .with_hint(
+            "CREATE OR REPLACE SOURCE takes up changed columns. Otherwise, create the views or \
+             the table that read it again.",
+        )
 }
 
 struct SnapshotFollower {
@@ -119,7 +122,8 @@ struct SnapshotFollower {
     memory_bytes: usize,
     max_rows: watch::Receiver<usize>,
     out: mpsc::Sender<SourceBatch>,
-    /// Changes of one snapshot that wait to enter one epoch, and the bytes that may still join them.
+    /// Changes of one snapshot that wait to enter one epoch, and the bytes that may still join
+    /// them.
     held: Vec<SourceBatch>,
     room: usize,
     epoch_bytes: usize,
@@ -196,7 +200,8 @@ impl SnapshotFollower {
         }
     }
 
-    /// The fields of the columns. They are fixed at the first read, so that a delete repeats its row exactly.
+    /// The fields of the columns. They are fixed at the first read, so that a delete repeats its
+    /// row exactly.
     async fn bind(&mut self, table: &IcebergTable) -> Result<Vec<NestedField>> {
         let metadata = &table.metadata;
         let (uuid, mut known) = self.note(BINDING)?.unwrap_or_else(|| {
@@ -258,7 +263,8 @@ impl SnapshotFollower {
             }
             Some((id, TableLineage::Diverged)) => {
                 return Err(stopped(format_args!(
-                    "the Iceberg table was rolled back or replaced, and no longer follows snapshot {id}"
+                    "the Iceberg table was rolled back or replaced, and no longer follows \
+                     snapshot {id}"
                 )));
             }
         };

@@ -1,4 +1,5 @@
-//! librdkafka clients and their settings. They reconnect indefinitely and report errors to a context.
+//! librdkafka clients and their settings. They reconnect indefinitely and report errors to a
+//! context.
 
 use super::tokens::{KafkaHandle, TokenIssuer};
 use super::{KafkaConnection, TopicSelection};
@@ -128,7 +129,8 @@ impl ProducerContext for KafkaClientContext {
     fn delivery(&self, result: &DeliveryResult<'_>, _: ()) {
         if let Err((error, _)) = result {
             let first = &mut self.0.lock().undelivered;
-            // A failure in a transaction purges the other messages, whose reports can come before its own.
+            // A failure in a transaction purges the other messages, whose reports can come before
+            // its own.
             if first.as_ref().is_none_or(|first| {
                 first.rdkafka_error_code() == Some(RDKafkaErrorCode::PurgeQueue)
             }) {
@@ -141,7 +143,8 @@ impl ProducerContext for KafkaClientContext {
 /// A consumer with manually assigned partitions.
 pub(crate) type Consumer = StreamConsumer<KafkaClientContext>;
 
-/// Returns the client's error once it has lasted for the given time. The client reports errors only while it is polled.
+/// Returns the client's error once it has lasted for the given time. The client reports errors only
+/// while it is polled.
 pub(crate) async fn wait_for_persistent_error(
     consumer: &Consumer,
     grace_period: Duration,
@@ -165,7 +168,8 @@ pub(crate) fn settings(
     connection: &KafkaConnection,
     ours: &[(&str, &str)],
 ) -> Result<ClientConfig> {
-    // Without this, OpenSSL frees its state at exit, and a client thread that is still running crashes the process.
+    // Without this, OpenSSL frees its state at exit, and a client thread that is still running
+    // crashes the process.
     openssl_sys::init();
     let first_backoff: u64 =
         connection.settings.get("reconnect.backoff.ms").and_then(|ms| ms.parse().ok()).unwrap_or(0);
@@ -222,7 +226,8 @@ pub(super) fn create<C: KafkaHandle + FromClientConfigAndContext<KafkaClientCont
     Ok(client)
 }
 
-/// Without a `group`, the default only names the client in the brokers' logs, and nothing is committed to it.
+/// Without a `group`, the default only names the client in the brokers' logs, and nothing is
+/// committed to it.
 pub(super) fn consumer_settings(
     connection: &KafkaConnection,
     group: Option<&str>,

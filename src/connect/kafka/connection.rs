@@ -42,7 +42,8 @@ pub(crate) struct KafkaConnection {
 }
 
 impl KafkaConnection {
-    /// A connection may serve sources and sinks, so the settings of the other kind are accepted too.
+    /// A connection may serve sources and sinks, so the settings of the other kind are accepted
+    /// too.
     pub(super) fn parse(options: &mut OptionReader<'_>, is_sink: bool) -> Result<Self> {
         let servers = options
             .required("properties.bootstrap.server", "addresses such as 'host:9092,other:9092'")?;

@@ -1,6 +1,8 @@
-//! Fingerprints of consumed messages, which identify a partition's log. Offsets alone cannot detect a recreated topic.
+//! Fingerprints of consumed messages, which identify a partition's log. Offsets alone cannot detect
+//! a recreated topic.
 //!
-//! They are stored among the offsets as notes. With one topic their names and values are numbers, which release b363a0d ignores.
+//! They are stored among the offsets as notes. With one topic their names and values are numbers,
+//! which release b363a0d ignores.
 
 use crate::{Offsets, is_split_of};
 use rdkafka::Message;

@@ -1,10 +1,11 @@
 //! The source and sink for Kafka and compatible brokers.
 //!
-//! Each partition is a split. Its offset is source state, committed in the same epoch as its rows, so each message is read exactly
-//! once without a consumer group.
+//! Each partition is a split. Its offset is source state, committed in the same epoch as its rows,
+//! so each message is read exactly once without a consumer group.
 //!
-//! Reading order: this file and `connection` (options), [`client`] (librdkafka), `tokens` (OAuth and IAM), `topics`, `fingerprints`
-//! (log identity), [`partitions`] (start offsets), [`reader`], [`sink`].
+//! Reading order: this file and `connection` (options), [`client`] (librdkafka), `tokens` (OAuth
+//! and IAM), `topics`, `fingerprints` (log identity), [`partitions`] (start offsets), [`reader`],
+//! [`sink`].
 
 mod client;
 mod connection;
@@ -129,7 +130,8 @@ fn start(options: &mut OptionReader<'_>) -> Result<StartupMode> {
         (other, ..) => Err(invalid(
             "scan.startup.mode",
             other.unwrap_or_default(),
-            "'earliest', 'latest', 'timestamp' with scan.startup.timestamp.millis, or 'offsets' with scan.startup.offsets",
+            "'earliest', 'latest', 'timestamp' with scan.startup.timestamp.millis, or 'offsets' \
+             with scan.startup.offsets",
         )),
     }
 }

@@ -15,8 +15,9 @@ use std::time::Duration;
 /// How long brokers may take to answer.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(8);
 
-/// A fetch can be slow under a quota or from tiered storage. This is librdkafka's `socket.timeout.ms`, which bounds the reader's own
-/// fetches: with less, a topic that can be read could never be resumed.
+/// A fetch can be slow under a quota or from tiered storage. This is librdkafka's
+/// `socket.timeout.ms`, which bounds the reader's own fetches: with less, a topic that can be read
+/// could never be resumed.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Where a partition is read from.
@@ -148,23 +149,43 @@ pub(super) fn start_offsets(
             (Some(SavedOffset { offset, fingerprints }), _) => {
                 match verdict(
                     offset,
-                    PartitionProbe { low, high, first: first.get(&partition).copied(), last: last.get(&partition).copied() },
+                    PartitionProbe {
+                        low,
+                        high,
+                        first: first.get(&partition).copied(),
+                        last: last.get(&partition).copied(),
+                    },
                 ) {
                     LogContinuity::Intact => StartOffset { fingerprints, ..place(offset, None) },
-                    LogContinuity::Expired => place(low, Some(format!("messages {offset} to {} are no longer kept", low - 1))),
-                    LogContinuity::Replaced => {
-                        place(low, Some(format!("the topic was recreated after offset {offset} was reached: it is read from the start")))
-                    }
+                    LogContinuity::Expired => place(
+                        low,
+                        Some(format!("messages {offset} to {} are no longer kept", low - 1)),
+                    ),
+                    LogContinuity::Replaced => place(
+                        low,
+                        Some(format!(
+                            "the topic was recreated after offset {offset} was reached: it is \
+                             read from the start"
+                        )),
+                    ),
                     LogContinuity::Truncated => {
-                        // Messages newer than the last consumed one were written after the truncation.
+                        // Messages newer than the last consumed one were written after the
+                        // truncation.
                         let next = fingerprints
                             .last
-                            .map_or(Ok(high), |(_, millis)| from_time(partition, millis.max(0) + 1))?
+                            .map_or(Ok(high), |(_, millis)| {
+                                from_time(partition, millis.max(0) + 1)
+                            })?
                             .min(offset)
                             .min(high);
-                        let gap =
-                            format!("the partition lost messages before offset {offset} that were already read: it is read from {next}");
-                        StartOffset { fingerprints: LogFingerprint { last: None, ..fingerprints }, ..place(next, Some(gap)) }
+                        let gap = format!(
+                            "the partition lost messages before offset {offset} that were already \
+                             read: it is read from {next}"
+                        );
+                        StartOffset {
+                            fingerprints: LogFingerprint { last: None, ..fingerprints },
+                            ..place(next, Some(gap))
+                        }
                     }
                 }
             }
@@ -172,13 +193,19 @@ pub(super) fn start_offsets(
             (None, StartupMode::Latest) => place(high, None),
             (None, StartupMode::Offsets(given)) => match given.get(&partition) {
                 Some(offset) if (low..=high).contains(offset) => place(*offset, None),
-                Some(offset) => place(low, Some(format!("offset {offset} is out of range: the partition has {low} to {high}"))),
+                Some(offset) => place(
+                    low,
+                    Some(format!(
+                        "offset {offset} is out of range: the partition has {low} to {high}"
+                    )),
+                ),
                 None => place(low, None),
             },
             (None, StartupMode::Time(time)) => place(from_time(partition, *time)?, None),
         });
     }
-    // Until a message is read, the one before the start identifies the log. It is no reason to start later.
+    // Until a message is read, the one before the start identifies the log. It is no reason to
+    // start later.
     let unmarked = start_offsets.iter().zip(wanted).filter(|(_, (_, saved))| saved.is_none());
     let skipped = fetch(
         spec,
@@ -196,7 +223,8 @@ pub(super) fn start_offsets(
     Ok(start_offsets)
 }
 
-/// Whether the fingerprinted messages are unchanged, by partition. Omits messages removed by retention or compaction.
+/// Whether the fingerprinted messages are unchanged, by partition. Omits messages removed by
+/// retention or compaction.
 fn compare(
     spec: &KafkaSpec,
     topic: &str,

@@ -1,7 +1,8 @@
 //! Reads the partitions that belong to one shard.
 //!
-//! The client prefetches on its own threads, and queued messages are decoded in bulk. Partitions are discovered at startup, every few
-//! seconds, and after a client error. Each resumes at its offset, or at the log's current start with an error record for the gap.
+//! The client prefetches on its own threads, and queued messages are decoded in bulk. Partitions
+//! are discovered at startup, every few seconds, and after a client error. Each resumes at its
+//! offset, or at the log's current start with an error record for the gap.
 
 use super::client::{Consumer, consumer};
 use super::fingerprints::{self, LogFingerprint, MessageFingerprint};
@@ -31,12 +32,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
-/// The retry delay while brokers are unavailable, and the interval between an idle reader's reports.
+/// The retry delay while brokers are unavailable, and the interval between an idle reader's
+/// reports.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Maximum message bytes per batch.
 const BATCH_BYTES: usize = 8 << 20;
 
-/// Exceeds the client's prefetch queue: after this many messages, its end offsets are newer than any pause.
+/// Exceeds the client's prefetch queue: after this many messages, its end offsets are newer than
+/// any pause.
 const TURNOVER_ROWS: usize = 1_000_000;
 
 struct PartitionDiscovery {
@@ -63,7 +66,8 @@ pub(crate) struct KafkaReader {
     is_discovering: bool,
     has_discovered: bool,
     discover_at: Instant,
-    /// The source has run before: a partition without an offset is new and is read from its beginning.
+    /// The source has run before: a partition without an offset is new and is read from its
+    /// beginning.
     has_begun: bool,
     /// Exclusive stop offsets.
     bound: BTreeMap<PartitionKey, i64>,
@@ -83,9 +87,11 @@ pub(crate) struct KafkaReader {
     /// As reported in the last batch.
     was_caught_up: bool,
     had_unread: bool,
-    /// When nothing was unread, in Unix milliseconds. It bounds the lag if producers set old timestamps.
+    /// When nothing was unread, in Unix milliseconds. It bounds the lag if producers set old
+    /// timestamps.
     drained_ms: u64,
-    /// Since when something has been unread. It is the lag if timestamps are missing or in the future.
+    /// Since when something has been unread. It is the lag if timestamps are missing or in the
+    /// future.
     behind_since_ms: Option<u64>,
 }
 
@@ -109,7 +115,8 @@ impl KafkaReader {
                 topics.of_split(split).zip(offset.parse().ok()).ok_or_else(bad)?;
             if topics.split(&partition) != *split {
                 return Err(crate::options::refused(
-                    "option \"topic\" has changed between one topic and a list, so the saved offsets do not apply",
+                    "option \"topic\" has changed between one topic and a list, so the saved \
+                     offsets do not apply",
                 ));
             }
             positions.insert(
@@ -194,7 +201,8 @@ impl KafkaReader {
         Ok(())
     }
 
-    /// Assigns discovered partitions. Their offsets are emitted in a batch, so that a restart does not choose them again.
+    /// Assigns discovered partitions. Their offsets are emitted in a batch, so that a restart does
+    /// not choose them again.
     fn assign_partitions(&mut self, found: Result<PartitionDiscovery>) -> Result<()> {
         self.is_discovering = false;
         self.outage = found.as_ref().err().map(Error::to_string);
@@ -249,7 +257,8 @@ impl KafkaReader {
         Ok(())
     }
 
-    /// A topic of a pattern that is deleted holds nothing back. Its offsets stay, since it may only be hidden by an ACL.
+    /// A topic of a pattern that is deleted holds nothing back. Its offsets stay, since it may only
+    /// be hidden by an ACL.
     fn forget_deleted_topics(&mut self, all: &BTreeMap<String, Vec<i32>>) {
         for (key, _) in
             self.first_ends.extract_if(.., |key, _| !all.contains_key(self.topics.topic(key)))
@@ -292,7 +301,8 @@ impl KafkaReader {
         taken
     }
 
-    /// A partition is caught up if it is at its end, and that end is recent: a client whose queue is full does not fetch.
+    /// A partition is caught up if it is at its end, and that end is recent: a client whose queue
+    /// is full does not fetch.
     fn progress(&mut self) -> ReadProgress {
         let Some(runs) = &mut self.runs else { return ReadProgress::default() };
         let runs =
@@ -345,7 +355,8 @@ impl KafkaReader {
         max_rows: usize,
     ) -> Result<()> {
         self.rows.forget_missing();
-        // Messages arrive in runs per partition. Only the first and last of each run are fingerprinted.
+        // Messages arrive in runs per partition. Only the first and last of each run are
+        // fingerprinted.
         let (mut next, mut bytes, mut newest, mut failure) =
             (Some(first), 0, None::<BorrowedMessage<'c>>, None);
         let mut run = None;
@@ -418,7 +429,8 @@ impl KafkaReader {
         self.note_progress();
     }
 
-    /// Advances past transaction markers, which the client skips silently. All delivered messages must have been consumed.
+    /// Advances past transaction markers, which the client skips silently. All delivered messages
+    /// must have been consumed.
     fn skip_transaction_markers(&mut self, consumer: &Consumer) {
         for found in consumer.position().iter().flat_map(TopicPartitionList::elements) {
             let partition = self.topics.key(|| found.topic(), found.partition());
@@ -467,7 +479,8 @@ impl KafkaReader {
         self.was_caught_up || self.has_discovered && self.first_ends.iter().all(has_reached)
     }
 
-    /// See [`SourceBatch::unread_since_ms`]. The last message read from a partition stands for the next one.
+    /// See [`SourceBatch::unread_since_ms`]. The last message read from a partition stands for the
+    /// next one.
     fn unread_since(&mut self, ends: &Offsets) -> Option<u64> {
         const MAX_CLOCK_SKEW_MS: u64 = 1000;
         let now = clock::unix_millis();
@@ -598,7 +611,8 @@ impl SourceReader for KafkaReader {
                 self.discover()?;
             }
             let consumer = self.consumer()?;
-            // Reuse the stream, since creating one takes locks. It is polled even without partitions, to receive errors.
+            // Reuse the stream, since creating one takes locks. It is polled even without
+            // partitions, to receive errors.
             let mut messages = consumer.stream();
             tokio::select! {
                 biased;

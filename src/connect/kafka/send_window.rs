@@ -1,12 +1,15 @@
-//! Flow control for the sink, so that a write to slow or throttling brokers ends before its timeouts.
+//! Flow control for the sink, so that a write to slow or throttling brokers ends before its
+//! timeouts.
 
 use std::time::Duration;
 
-/// What each message counts in addition to its size, because brokers and queues also limit the number of messages.
+/// What each message counts in addition to its size, because brokers and queues also limit the
+/// number of messages.
 pub(super) const MESSAGE_OVERHEAD_BYTES: usize = 1 << 10;
 const MIN_BYTES: usize = 8 << 10;
 
-/// How much is sent before waiting for acknowledgements. It starts small, and doubles while the brokers keep up.
+/// How much is sent before waiting for acknowledgements. It starts small, and doubles while the
+/// brokers keep up.
 pub(super) struct SendWindow {
     pub bytes: usize,
     /// How long a window should take. A write sends no more after this long.

@@ -1,7 +1,8 @@
 //! The exactly-once Kafka sink.
 //!
-//! Changes and the sink's position are committed in one transaction. The position is stored as the offset of a consumer group private
-//! to the sink. A new writer aborts its predecessor's open transaction, fences it, and reads the position.
+//! Changes and the sink's position are committed in one transaction. The position is stored as the
+//! offset of a consumer group private to the sink. A new writer aborts its predecessor's open
+//! transaction, fences it, and reads the position.
 
 use super::client::{
     KafkaClientContext, consumer_settings, create, settings, wait_for_persistent_error,
@@ -145,14 +146,16 @@ impl KafkaSinkSpec {
         }
         if self.exactly_once {
             config.set("transactional.id", format!("{}{name}", self.connection.transaction_prefix));
-            // A client that has bootstrapped again can hang when it sends offsets. It is replaced after a lost connection anyway.
+            // A client that has bootstrapped again can hang when it sends offsets. It is replaced
+            // after a lost connection anyway.
             config.set("metadata.recovery.strategy", "none");
         }
         create(&self.connection, &config)
     }
 }
 
-/// Checks that the brokers respond, have the topic and allow transactions. Creates the topic if requested.
+/// Checks that the brokers respond, have the topic and allow transactions. Creates the topic if
+/// requested.
 pub(crate) async fn check_sink_connection(sink: ConnectorSpec) -> Result<()> {
     let spec = KafkaSinkSpec::parse(&sink)?;
     let (format, topic) = (spec.format.clone(), spec.topic.clone());
@@ -240,7 +243,8 @@ struct BlockingKafkaWriter {
     limit: usize,
     queue_kib: Option<usize>,
     window: Mutex<SendWindow>,
-    /// The outcome of the last write, if the messages that it still had in flight at its timeout are acknowledged.
+    /// The outcome of the last write, if the messages that it still had in flight at its timeout
+    /// are acknowledged.
     unacknowledged: Mutex<Option<SinkWriteOutcome>>,
     /// Set when the writer is dropped. A blocking write outlives it, and must stop by itself.
     is_abandoned: AtomicBool,
@@ -260,7 +264,8 @@ impl KafkaWriter {
         let topic_limit = spec.topic_limit().await;
         let limit = spec.max_message_bytes.or(topic_limit);
         blocking(move || {
-            // The name is the transactional ID, and the consumer group whose offset is our position.
+            // The name is the transactional ID, and the consumer group whose offset is our
+            // position.
             let producer = spec.producer(&opening.name, limit, topic_limit)?;
             let mut group = None;
             if spec.exactly_once {
@@ -322,8 +327,9 @@ impl BlockingKafkaWriter {
         })
     }
 
-    /// After an outage a broker may have lost the producer's state and treat new messages as duplicates. A new producer is safe from that,
-    /// so transactions run only over connections that never failed.
+    /// After an outage a broker may have lost the producer's state and treat new messages as
+    /// duplicates. A new producer is safe from that, so transactions run only over connections that
+    /// never failed.
     fn check_connection(&self) -> Result<()> {
         self.producer.poll(Duration::ZERO);
         match self.producer.context() {
@@ -385,7 +391,8 @@ impl BlockingKafkaWriter {
         done
     }
 
-    /// Returns once every sent message has a delivery report. Sends nothing if a message is known to be rejected.
+    /// Returns once every sent message has a delivery report. Sends nothing if a message is known
+    /// to be rejected.
     fn send(&self, changes: &SinkChanges) -> Result<SinkWriteOutcome> {
         let (mut messages, mut bytes, mut too_large) = (Vec::new(), Vec::new(), Vec::new());
         let mut rejected = self.encoder.each(
@@ -427,7 +434,8 @@ impl BlockingKafkaWriter {
             (self.failed("could not send messages to Kafka"), self.producer.context().count());
         let error = match self.produce(&messages, &bytes) {
             Ok(outcome) => return Ok(outcome),
-            // The brokers are only slow. Without transactions, nothing would keep this producer's requests from following its successor's.
+            // The brokers are only slow. Without transactions, nothing would keep this producer's
+            // requests from following its successor's.
             Err(error @ KafkaError::Flush(_))
                 if !self.spec.exactly_once && self.producer.context().count() == errors_before =>
             {
@@ -541,7 +549,8 @@ impl SinkWriter for KafkaWriter {
         let (writer, start) = (self.0.clone(), changes.start());
         let outcome = blocking(move || writer.write(&changes)).await?;
         if self.0.spec.exactly_once && matches!(outcome, SinkWriteOutcome::RejectedBatch(_)) {
-            // The rejected messages leave a gap in the producer's sequence numbers, which would fail its next transaction.
+            // The rejected messages leave a gap in the producer's sequence numbers, which would
+            // fail its next transaction.
             *self = Self::open(self.0.opening.clone()).await?;
             if self.position(start).await? > Some(start) {
                 return Err(Error::unavailable("another writer has advanced the sink's position"));

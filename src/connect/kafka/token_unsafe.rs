@@ -1,4 +1,5 @@
-//! Sets a client's OAUTHBEARER token. The rdkafka crate does that only from a poll, and without SASL extensions.
+//! Sets a client's OAUTHBEARER token. The rdkafka crate does that only from a poll, and without
+//! SASL extensions.
 #![allow(unsafe_code)]
 
 use super::client::KafkaClientContext;
@@ -21,8 +22,9 @@ pub(super) fn set_token(
     let extensions = extensions.iter().map(text).collect::<Result<Vec<_>>>()?;
     let mut pointers = Vec::from_iter(extensions.iter().map(|text| text.as_ptr()));
     let mut reason = [0_u8; 256];
-    // SAFETY: the borrow keeps the client alive, and the function takes the client's lock. It copies the strings, which end with a zero
-    // byte and outlive the call, and writes at most the given length to `reason`.
+    // SAFETY: the borrow keeps the client alive, and the function takes the client's lock. It
+    // copies the strings, which end with a zero byte and outlive the call, and writes at most the
+    // given length to `reason`.
     let code = unsafe {
         rdkafka::bindings::rd_kafka_oauthbearer_set_token(
             client.native_ptr(),

@@ -1,7 +1,9 @@
-//! Tokens for SASL OAUTHBEARER: from an OAuth 2 token endpoint, or signed for MSK's IAM access control.
+//! Tokens for SASL OAUTHBEARER: from an OAuth 2 token endpoint, or signed for MSK's IAM access
+//! control.
 //!
-//! A task hands each client its tokens. librdkafka's callback would run only while the client is polled, which an admin client, a call
-//! for metadata, a source under backpressure and an idle sink do not do.
+//! A task hands each client its tokens. librdkafka's callback would run only while the client is
+//! polled, which an admin client, a call for metadata, a source under backpressure and an idle sink
+//! do not do.
 
 use super::client::KafkaClientContext;
 use crate::aws::{AwsIdentity, signature};
@@ -162,8 +164,12 @@ impl TokenIssuer {
                 else {
                     return Ok(None);
                 };
-                return Err(options::refused(format!("option \"{name}\" needs a SASL mechanism with tokens")).with_hint(
-                    "Set properties.security.protocol = 'sasl_ssl', and properties.sasl.mechanism = 'OAUTHBEARER', or 'AWS_MSK_IAM' with aws.region.",
+                return Err(options::refused(format!(
+                    "option \"{name}\" needs a SASL mechanism with tokens"
+                ))
+                .with_hint(
+                    "Set properties.security.protocol = 'sasl_ssl', and properties.sasl.mechanism \
+                     = 'OAUTHBEARER', or 'AWS_MSK_IAM' with aws.region.",
                 ));
             }
         };
@@ -185,7 +191,8 @@ impl TokenIssuer {
         TOKENS.get(format!("{self:?}"), Box::pin(issue)).await
     }
 
-    /// Has the token renewed early, because a broker rejected it. Returns the error of the last renewal.
+    /// Has the token renewed early, because a broker rejected it. Returns the error of the last
+    /// renewal.
     pub fn invalidate_token(&self) -> Option<Error> {
         let of_keys =
             if let TokenIssuer::Msk(identity) = self { identity.invalidate_keys() } else { None };

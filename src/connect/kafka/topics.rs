@@ -1,4 +1,5 @@
-//! The topics of a source, and the names of its splits: `3` with one topic, and `orders/3` with a list or a pattern.
+//! The topics of a source, and the names of its splits: `3` with one topic, and `orders/3` with a
+//! list or a pattern.
 
 use super::client::Consumer;
 use super::partitions;

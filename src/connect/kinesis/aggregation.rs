@@ -1,4 +1,5 @@
-//! Aggregated records: four magic bytes, a Protobuf message with a table of partition keys and the records, and that message's MD5.
+//! Aggregated records: four magic bytes, a Protobuf message with a table of partition keys and the
+//! records, and that message's MD5.
 
 use md5::{Digest, Md5};
 

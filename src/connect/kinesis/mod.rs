@@ -1,4 +1,5 @@
-//! Amazon Kinesis Data Streams as a source and a sink. `aggregation` unpacks the records of the Kinesis Producer Library.
+//! Amazon Kinesis Data Streams as a source and a sink. `aggregation` unpacks the records of the
+//! Kinesis Producer Library.
 
 mod aggregation;
 pub(crate) mod sink;
@@ -18,7 +19,8 @@ const THROTTLED: [&str; 4] = [
     "ThrottlingException",
     "KMSThrottlingException",
 ];
-/// Throttling is an outage only after these attempts, which take longer than the 5 s that a full read blocks a shard for.
+/// Throttling is an outage only after these attempts, which take longer than the 5 s that a full
+/// read blocks a shard for.
 const ATTEMPTS: u32 = 7;
 
 async fn back_off(attempt: u32) {
@@ -59,7 +61,8 @@ struct KinesisClient {
 }
 
 impl KinesisClient {
-    /// Adds the stream to a request. A token or an iterator stands for its name, but an iterator not for its ARN.
+    /// Adds the stream to a request. A token or an iterator stands for its name, but an iterator
+    /// not for its ARN.
     async fn call(
         &self,
         operation: &str,

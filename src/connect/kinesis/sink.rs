@@ -1,4 +1,5 @@
-//! The Kinesis sink: at least once, in each key's order. A request may fail in part, so a key has at most one record in flight.
+//! The Kinesis sink: at least once, in each key's order. A request may fail in part, so a key has
+//! at most one record in flight.
 
 use super::{ATTEMPTS, KinesisAddress, KinesisClient, back_off};
 use crate::options::OptionReader;

@@ -1,4 +1,5 @@
-//! The Kinesis source. Each shard is a split, and is read only after its parents have ended, which keeps every key in order.
+//! The Kinesis source. Each shard is a split, and is read only after its parents have ended, which
+//! keeps every key in order.
 
 use super::{KinesisAddress, KinesisClient, aggregation};
 use crate::feed::{
@@ -22,8 +23,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
 use std::time::Duration;
 
-/// The offsets of a shard of which nothing is read, and of one that has ended. The others are `@millis`, a sequence number, or inside
-/// an aggregated record `sequence:count`.
+/// The offsets of a shard of which nothing is read, and of one that has ended. The others are
+/// `@millis`, a sequence number, or inside an aggregated record `sequence:count`.
 const START: &str = "start";
 const END: &str = "end";
 /// The offset of a shard of a deleted stream.
@@ -297,7 +298,8 @@ impl KinesisFeed {
             );
             batch.after.insert(CREATED_NOTE.to_owned(), created_ms.to_string());
         }
-        // An iterator of the type LATEST could expire before its first record, so a time stands for it.
+        // An iterator of the type LATEST could expire before its first record, so a time stands for
+        // it.
         let (offset, time) = match self.spec.start {
             FeedStartup::Latest if before.is_none() => (format!("@{asked_ms}"), asked_ms),
             FeedStartup::Time(millis) if before.is_none() => (format!("@{millis}"), 0),
@@ -344,7 +346,8 @@ impl KinesisFeed {
         let mut batch = FeedBatch::of(id);
         let Some(shard) = self.shards.get_mut(id) else { return batch };
         let now = clock::unix_millis();
-        // A reader that began at the oldest record is at the horizon without having lost any. A jump in time tells them apart.
+        // A reader that began at the oldest record is at the horizon without having lost any. A
+        // jump in time tells them apart.
         let horizon = now.saturating_sub(self.retention_ms);
         let next = messages
             .front()
@@ -375,7 +378,8 @@ impl KinesisFeed {
             shard.offset = END.to_owned();
             batch.after.insert(id.to_owned(), END.to_owned());
         }
-        // Kinesis gives the distance in whole seconds, so only an empty read ends a backlog for certain.
+        // Kinesis gives the distance in whole seconds, so only an empty read ends a backlog for
+        // certain.
         shard.is_behind = behind_ms > 0 || shard.is_behind && !messages.is_empty();
         shard.due = Some(
             clock::now() + if shard.is_behind { MIN_INTERVAL } else { self.spec.poll_interval },

@@ -1,6 +1,7 @@
 //! The result type of a chat call as a strict JSON schema, and the check of an answer against it.
 //!
-//! Not every server enforces the schema, and the conversion of sources is lenient, so the check comes first.
+//! Not every server enforces the schema, and the conversion of sources is lenient, so the check
+//! comes first.
 
 use arrow::array::ArrayRef;
 use eddyline_formats::convert::{Datum, DatumColumn};
@@ -30,7 +31,8 @@ fn mismatch(message: String) -> Error {
     Error::user(SqlState::DATA_EXCEPTION, message)
 }
 
-/// Written as text, because a model generates the fields in the order of the schema and `serde_json` would sort them.
+/// Written as text, because a model generates the fields in the order of the schema and
+/// `serde_json` would sort them.
 fn object_schema(fields: &[(&str, String)]) -> String {
     let properties =
         Vec::from_iter(fields.iter().map(|(name, schema)| format!("{}:{schema}", json!(name))))
@@ -63,8 +65,10 @@ impl AnswerShape {
     /// `of` is the type of the column, or of its elements.
     fn new(column: &ColumnDef, of: &SqlType) -> Result<Self> {
         let unsupported = |name: &dyn std::fmt::Display| {
-            Error::unsupported(format!("openai_chat() cannot return {name}"))
-                .with_hint("Use text, boolean, a number, date, timestamp, uuid, an enum, or an array or composite type of these.")
+            Error::unsupported(format!("openai_chat() cannot return {name}")).with_hint(
+                "Use text, boolean, a number, date, timestamp, uuid, an enum, or an array or \
+                 composite type of these.",
+            )
         };
         let declared = column.declared.as_deref();
         if let Some(labels) = declared
@@ -133,7 +137,8 @@ impl AnswerShape {
             AnswerShape::Boolean => (matches!(value, Datum::Boolean(_)), "a boolean"),
             AnswerShape::Integer => (value.to_integer().is_some(), "an integer"),
             AnswerShape::Number => (matches!(value, Datum::Number(_)), "a number"),
-            // The input functions would also read words such as `today`, and a number as a Unix time.
+            // The input functions would also read words such as `today`, and a number as a Unix
+            // time.
             AnswerShape::Text(Some("date" | "date-time")) => {
                 let is_iso = |text: &str| {
                     text.get(..10).is_some_and(|day| day.parse::<chrono::NaiveDate>().is_ok())

@@ -1,4 +1,5 @@
-//! `POST /chat/completions`: the answer to one prompt. The API has no batches, so several requests are in flight instead.
+//! `POST /chat/completions`: the answer to one prompt. The API has no batches, so several requests
+//! are in flight instead.
 
 use super::answer_type::AnswerType;
 use super::endpoint::{ModelEndpoint, bounded};

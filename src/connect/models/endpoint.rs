@@ -162,7 +162,8 @@ impl ModelEndpoint {
             (_, Some(pause)) => {
                 Ok(CallOutcome::RetryAfter(pause.min(LONGEST_PAUSE), self.unavailable(&why)))
             }
-            // How Ollama, llama.cpp and TEI answer a text that their model cannot take, and a proxy one that takes too long.
+            // How Ollama, llama.cpp and TEI answer a text that their model cannot take, and a proxy
+            // one that takes too long.
             (424 | 500 | 504, None) => Ok(CallOutcome::Failed(self.unavailable(&why))),
             (_, None) => Err(self.unavailable(&why)),
         }

@@ -1,7 +1,7 @@
 //! Clients of OpenAI's API, which most model servers also speak.
 //!
-//! `endpoint` has the common options and the HTTP exchange, `embeddings` and `chat` the two kinds of request, and `answer_type` the
-//! typed results of the latter.
+//! `endpoint` has the common options and the HTTP exchange, `embeddings` and `chat` the two kinds
+//! of request, and `answer_type` the typed results of the latter.
 
 mod answer_type;
 mod chat;
@@ -14,7 +14,8 @@ use eddyline_protocol::ConnectorSpec;
 use eddyline_types::Result;
 use std::sync::Arc;
 
-/// Validates the options of a model call without connecting. `revealed` is `declared` with its secrets decrypted.
+/// Validates the options of a model call without connecting. `revealed` is `declared` with its
+/// secrets decrypted.
 pub fn open_model(
     declared: &ConnectorSpec,
     revealed: &ConnectorSpec,

@@ -1,6 +1,7 @@
 //! MQTT 5 as a source and a sink. This file has the connection; packets are rumqttc's.
 //!
-//! Its event loop is not used, because a source must keep a connection alive without reading from it.
+//! Its event loop is not used, because a source must keep a connection alive without reading from
+//! it.
 
 pub(crate) mod sink;
 pub(crate) mod source;
@@ -92,7 +93,8 @@ impl MqttLogin {
         })
     }
 
-    /// `name` is the client ID unless an option gives one. The broker keeps the session for `expiry` seconds after the connection.
+    /// `name` is the client ID unless an option gives one. The broker keeps the session for
+    /// `expiry` seconds after the connection.
     async fn connect(&self, name: &str, expiry: u32) -> Result<(MqttClient, ConnAck)> {
         let server = format!("MQTT broker at {}:{}", self.host, self.port);
         let opening = async {

@@ -29,7 +29,8 @@ pub(crate) struct MqttSinkSpec {
     format: SinkFormat,
 }
 
-/// Topics that start with a dollar sign are the broker's own, so only an option may name one. Mosquitto takes 200 levels.
+/// Topics that start with a dollar sign are the broker's own, so only an option may name one.
+/// Mosquitto takes 200 levels.
 fn is_topic(topic: &str) -> bool {
     is_string(topic) && !topic.contains(['+', '#']) && topic.matches('/').count() < 200
 }
@@ -122,8 +123,12 @@ impl MqttWriter {
                 }
                 None => self.spec.topic.clone(),
             };
-            let topic = topic
-                .ok_or_else(|| rejection("the topic is NULL, empty or too long, starts with $, or has a wildcard or control character"))?;
+            let topic = topic.ok_or_else(|| {
+                rejection(
+                    "the topic is NULL, empty or too long, starts with $, or has a wildcard or \
+                     control character",
+                )
+            })?;
             let message = Publish {
                 pkid: row as u16 + 1,
                 retain: self.spec.retains,

@@ -1,4 +1,5 @@
-//! The MQTT source. The broker keeps its session, and gets each acknowledgement after the checkpoint. The offset counts messages.
+//! The MQTT source. The broker keeps its session, and gets each acknowledgement after the
+//! checkpoint. The offset counts messages.
 
 use super::{MqttClient, MqttLogin, is_string, probe_name};
 use crate::feed::{
@@ -24,7 +25,8 @@ const SPLIT: &str = "session";
 const BATCH_BYTES: usize = 1 << 20;
 const SMALL_READ_BYTES: usize = BATCH_BYTES / 32;
 const TICK: Duration = Duration::from_millis(500);
-/// Brokers write each message by itself. Waiting this long after a small read makes the next one larger.
+/// Brokers write each message by itself. Waiting this long after a small read makes the next one
+/// larger.
 const LINGER: Duration = Duration::from_millis(3);
 
 pub(crate) struct MqttSourceSpec {
@@ -207,8 +209,10 @@ impl MessageFeed for MqttFeed {
         self.pending.clear();
         self.acks.clear();
         if self.count.is_some() && !accepted.session_present && self.batch.errors.is_empty() {
-            self.batch
-                .note_gap("the broker has no session of this source: messages that were published while it was disconnected are lost");
+            self.batch.note_gap(
+                "the broker has no session of this source: messages that were published while it \
+                 was disconnected are lost",
+            );
         }
         client.queue(&self.spec.subscription(&RetainForwardRule::OnNewSubscribe))?;
         let [mut heard_at, mut pinged_at, mut sent_at] = [clock::now(); 3];

@@ -1,4 +1,5 @@
-//! The NATS client protocol, with one subscription for all replies. A client never reconnects, and must be dropped after an error.
+//! The NATS client protocol, with one subscription for all replies. A client never reconnects, and
+//! must be dropped after an error.
 
 use super::login::NatsLogin;
 use crate::buffered_socket::BufferedSocket;
@@ -199,7 +200,8 @@ impl NatsClient {
         if self.socket.input.len() > MAX_LINE_BYTES { Err(self.error(FOREIGN)) } else { Ok(None) }
     }
 
-    /// Takes `MSG subject sid [reply] bytes`, or HMSG with the header's bytes before the last word. `Some(None)`: it is incomplete.
+    /// Takes `MSG subject sid [reply] bytes`, or HMSG with the header's bytes before the last word.
+    /// `Some(None)`: it is incomplete.
     fn message(&mut self, line_bytes: usize) -> Option<Option<NatsMessage>> {
         let line = self.socket.input[..line_bytes].trim_ascii_end();
         let mut start = 0;

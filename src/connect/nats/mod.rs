@@ -1,4 +1,5 @@
-//! NATS JetStream as a source and a sink. `login` has the options, `client` the protocol, and this file the JetStream API.
+//! NATS JetStream as a source and a sink. `login` has the options, `client` the protocol, and this
+//! file the JetStream API.
 
 mod client;
 mod login;

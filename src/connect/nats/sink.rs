@@ -1,4 +1,5 @@
-//! The NATS sink. Each message has its position as `Nats-Msg-Id`, so the stream drops a repeat within its duplicate window.
+//! The NATS sink. Each message has its position as `Nats-Msg-Id`, so the stream drops a repeat
+//! within its duplicate window.
 
 use super::client::NatsClient;
 use super::login::NatsLogin;

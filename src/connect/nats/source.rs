@@ -1,6 +1,8 @@
-//! The NATS source. Its offset is the stream sequence of the last message, so redeliveries and the server's timers do not matter.
+//! The NATS source. Its offset is the stream sequence of the last message, so redeliveries and the
+//! server's timers do not matter.
 //!
-//! Each connection has a new pull consumer, which delivers in order. A work-queue or interest stream is acknowledged after the checkpoint.
+//! Each connection has a new pull consumer, which delivers in order. A work-queue or interest
+//! stream is acknowledged after the checkpoint.
 
 use super::client::{NatsClient, NatsMessage, number};
 use super::login::NatsLogin;
@@ -81,7 +83,8 @@ impl NatsSourceSpec {
             )?;
             if parsed.start != FeedStartup::Earliest || parsed.subjects.len() > 1 {
                 return Err(refused(
-                    "a source that acknowledges messages starts at the earliest one, and has at most one subject",
+                    "a source that acknowledges messages starts at the earliest one, and has at \
+                     most one subject",
                 ));
             }
         }
@@ -96,7 +99,8 @@ impl NatsSourceSpec {
             .map(|name| [name.clone(), format!("{name}-next")])
     }
 
-    /// The subject by which the server filters. Before 2.10 it takes only one, which must not partly overlap the stream's.
+    /// The subject by which the server filters. Before 2.10 it takes only one, which must not
+    /// partly overlap the stream's.
     fn server_filter(&self, info: &Value) -> Option<&str> {
         let [subject] = self.subjects.as_slice() else { return None };
         stored_subjects(info)
@@ -106,7 +110,8 @@ impl NatsSourceSpec {
             .then_some(subject)
     }
 
-    /// Sends a malformed request to each subject that reading needs. The server checks the permission first, and then does nothing.
+    /// Sends a malformed request to each subject that reading needs. The server checks the
+    /// permission first, and then does nothing.
     async fn check_permissions(&self, client: &mut NatsClient, info: &Value) -> Result<()> {
         let stream = &self.stream;
         let filter =
@@ -270,7 +275,8 @@ fn bounds(info: &Value) -> [u64; 2] {
     ["first_seq", "last_seq"].map(|name| info["state"][name].as_u64().unwrap_or(0))
 }
 
-/// The stream sequence, consumer sequence, time and pending count in a reply subject. Its longer form also has a domain and an account.
+/// The stream sequence, consumer sequence, time and pending count in a reply subject. Its longer
+/// form also has a domain and an account.
 fn delivery_of(message: &NatsMessage) -> Option<[u64; 4]> {
     let count = memchr::memchr_iter(b'.', &message.reply).count() + 1;
     let mut numbers =
@@ -292,7 +298,8 @@ struct PullConsumer {
     is_queue: bool,
     /// `<stream>.<consumer>`.
     name: String,
-    /// Set for an ephemeral consumer, which is deleted on drop because it counts towards `max_consumers` until it expires.
+    /// Set for an ephemeral consumer, which is deleted on drop because it counts towards
+    /// `max_consumers` until it expires.
     deleting_login: Option<Arc<NatsLogin>>,
     /// The number of acknowledgements sent.
     acked: u64,
@@ -311,7 +318,8 @@ impl Drop for PullConsumer {
 }
 
 impl PullConsumer {
-    /// The server does not confirm acknowledgements, and can lose them in a failover. Its floor then stops advancing.
+    /// The server does not confirm acknowledgements, and can lose them in a failover. Its floor
+    /// then stops advancing.
     async fn has_lost_acks(&mut self) -> Result<bool> {
         let info = self
             .client
@@ -324,7 +332,8 @@ impl PullConsumer {
         Ok(std::mem::replace(&mut self.lagging_floor, floor) == floor && floor.is_some())
     }
 
-    /// Records the unread messages before `first` as lost. Returns the new [`StreamPosition::scanned`].
+    /// Records the unread messages before `first` as lost. Returns the new
+    /// [`StreamPosition::scanned`].
     fn note_removed(&self, batch: &mut FeedBatch, at: StreamPosition, first: u64) -> u64 {
         let next = at.sequence.max(at.scanned) + 1;
         // Other consumers of a work queue remove their own messages.
@@ -341,7 +350,8 @@ impl PullConsumer {
         if !self.client.late_deliveries.is_empty() {
             return Ok(std::mem::take(&mut self.client.late_deliveries));
         }
-        // The server may drop a waiting request without a status if a message arrives just as it expires.
+        // The server may drop a waiting request without a status if a message arrives just as it
+        // expires.
         if waits
             && let Some(pulled) =
                 clock::timeout(PULL_EXPIRY * 3 / 2, self.request_batch(true)).await
@@ -472,7 +482,8 @@ impl NatsFeed {
         let (kept, config) = match (self.position, self.spec.start) {
             (Some(at), _) if self.has_diverged(&mut client, &info, at).await? => {
                 batch.note_gap(format!(
-                    "the stream was recreated, or has lost messages up to sequence {}: newer ones are read",
+                    "the stream was recreated, or has lost messages up to sequence {}: newer ones \
+                     are read",
                     at.sequence
                 ));
                 (None, from_time(at.time + 1))

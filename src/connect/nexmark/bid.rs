@@ -1,8 +1,10 @@
-//! Generates bids directly into columns, with the same random draws as crate `nexmark` but without a `String` per field.
+//! Generates bids directly into columns, with the same random draws as crate `nexmark` but without
+//! a `String` per field.
 //!
-//! Bids are 46 of 50 events, and most of the crate's time for them goes into strings that are copied once more into the column.
-//! The table of the 10,000 cold channels is private to the crate: its entries are learnt from the crate's own events when they
-//! first come up. A test compares every column with the crate's events.
+//! Bids are 46 of 50 events, and most of the crate's time for them goes into strings that are
+//! copied once more into the column. The table of the 10,000 cold channels is private to the crate:
+//! its entries are learnt from the crate's own events when they first come up. A test compares
+//! every column with the crate's events.
 
 use super::{BASE_TIME_MS, EVENTS_PER_SECOND, NexmarkEventKind, config};
 use ::nexmark::EventGenerator;
@@ -79,7 +81,8 @@ impl BidGenerator {
         BidGenerator { config: config(), wanted, cold: vec![None; CHANNELS as usize] }
     }
 
-    /// `count` bids from the `at`-th on, every `step`-th: an array for each column (times in milliseconds), empty where it is not wanted.
+    /// `count` bids from the `at`-th on, every `step`-th: an array for each column (times in
+    /// milliseconds), empty where it is not wanted.
     pub(crate) fn make(&mut self, at: u64, step: u64, count: usize) -> Result<[ArrayRef; 7]> {
         let rows = |wanted: bool| if wanted { count } else { 0 };
         let mut numbers: [Vec<i64>; 7] = std::array::from_fn(|i| {

@@ -1,8 +1,9 @@
-//! The `nexmark` connector: the events of crate `nexmark` 0.2.0 with its defaults, one kind per source.
+//! The `nexmark` connector: the events of crate `nexmark` 0.2.0 with its defaults, one kind per
+//! source.
 //!
-//! Every event is a pure function of its number (1 person, 3 auctions, 46 bids in each 50; event time starts at
-//! 2015-07-15T00:00:00Z and advances by 10,000 events per second), so a replay from an offset gives the same rows,
-//! and sources of different kinds belong to one history.
+//! Every event is a pure function of its number (1 person, 3 auctions, 46 bids in each 50; event
+//! time starts at 2015-07-15T00:00:00Z and advances by 10,000 events per second), so a replay from
+//! an offset gives the same rows, and sources of different kinds belong to one history.
 
 mod bid;
 
@@ -292,7 +293,8 @@ fn of_type(column: &ArrayRef, data_type: &DataType) -> Result<ArrayRef> {
     })
 }
 
-/// All rows of a kind among the first `events` events, in chunks of `chunk_rows`, with the kind's usual columns.
+/// All rows of a kind among the first `events` events, in chunks of `chunk_rows`, with the kind's
+/// usual columns.
 pub fn chunks(kind: NexmarkEventKind, events: u64, chunk_rows: usize) -> Result<Vec<RecordBatch>> {
     let nexmark = NexmarkSpec::new(kind, &kind.column_defs(), 1, Some(events), 0)?;
     let mut generator = nexmark.generator(0, 1);
@@ -508,7 +510,8 @@ mod tests {
         }
     }
 
-    /// Includes large event numbers, where times are rounded in single precision, and column subsets.
+    /// Includes large event numbers, where times are rounded in single precision, and column
+    /// subsets.
     #[test]
     fn bids_are_those_of_the_crate() {
         let all = NexmarkSpec::new(

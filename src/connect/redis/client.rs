@@ -66,7 +66,8 @@ fn tcp_settings() -> redis::io::tcp::TcpSettings {
 
 impl RedisAddress {
     pub fn parse(options: &mut OptionReader<'_>) -> Result<Self> {
-        let wanted = "a URL such as 'redis://user:password@host:6379/0', 'rediss://...' for TLS, or a JSON array of a cluster's URLs";
+        let wanted = "a URL such as 'redis://user:password@host:6379/0', 'rediss://...' for TLS, \
+                      or a JSON array of a cluster's URLs";
         let given = options.required("redis.url", wanted)?;
         let listed: Option<Vec<String>> = serde_json::from_str(given).ok();
         let urls = listed.clone().unwrap_or_else(|| url_list(given));
@@ -111,12 +112,14 @@ impl RedisAddress {
         })
     }
 
-    /// The cluster client follows redirects. It returns one when it cannot use the node that owns the slot.
+    /// The cluster client follows redirects. It returns one when it cannot use the node that owns
+    /// the slot.
     fn server_failure(&self, code: &str, details: &str) -> Error {
         match (code, details.split_once(' ')) {
-            ("MOVED", Some((slot, node))) => {
-                self.failure(format_args!("cannot follow MOVED for slot {slot}: check that {node} is reachable and accepts the login"))
-            }
+            ("MOVED", Some((slot, node))) => self.failure(format_args!(
+                "cannot follow MOVED for slot {slot}: check that {node} is reachable and accepts \
+                 the login"
+            )),
             _ => self.failure(format_args!("{code} {details}")),
         }
     }
@@ -210,8 +213,8 @@ impl RedisClient {
         matches!(self.connection, RedisConnection::Cluster(_))
     }
 
-    /// In a cluster, closes other connections with this name, so that their delayed commands cannot follow ours.
-    /// Best effort: an ACL may deny `CLIENT`, and a node may be down.
+    /// In a cluster, closes other connections with this name, so that their delayed commands cannot
+    /// follow ours. Best effort: an ACL may deny `CLIENT`, and a node may be down.
     pub async fn fence(&self, name: &str) {
         let RedisConnection::Cluster(connection) = self.connection.clone() else { return };
         let fenced = clock::timeout(CONNECT_TIMEOUT, fencing::close_others(connection, name)).await;
@@ -220,7 +223,8 @@ impl RedisClient {
         }
     }
 
-    /// Sends pipelines concurrently, and returns their replies in order. In a cluster, the keys of each must be in one slot.
+    /// Sends pipelines concurrently, and returns their replies in order. In a cluster, the keys of
+    /// each must be in one slot.
     pub async fn send(&self, pipelines: Vec<Pipeline>) -> Result<Vec<Value>> {
         let send = |pipeline: Pipeline| async move {
             match self.connection.clone() {

@@ -1,5 +1,5 @@
-//! Fences a sink's earlier writers in Redis Cluster, where no transaction spans a batch. Each connection has the sink's name, by which
-//! the next writer finds and closes it.
+//! Fences a sink's earlier writers in Redis Cluster, where no transaction spans a batch. Each
+//! connection has the sink's name, by which the next writer finds and closes it.
 
 use super::client::command;
 use redis::aio::{ConnectionLike, MultiplexedConnection};
@@ -11,7 +11,8 @@ use redis::{
 };
 use std::collections::BTreeMap;
 
-/// A connection to one node that names itself. The cluster client opens new ones by itself, after a disconnect or a failover.
+/// A connection to one node that names itself. The cluster client opens new ones by itself, after a
+/// disconnect or a failover.
 #[derive(Clone)]
 pub(super) struct NamedConnection(MultiplexedConnection);
 

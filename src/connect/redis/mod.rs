@@ -1,10 +1,12 @@
 //! The Redis sink.
 //!
-//! Each batch is one MULTI, which also stores the sink's position in a separate key. WATCH on that key fences replaced writers.
-//! After an EXEC with an unknown outcome, the position is read back before anything is sent.
+//! Each batch is one MULTI, which also stores the sink's position in a separate key. WATCH on that
+//! key fences replaced writers. After an EXEC with an unknown outcome, the position is read back
+//! before anything is sent.
 //!
-//! A cluster has no transaction across slots. There each key has its own MULTI, and the position follows the batch.
-//! It is stored in many slots, because each node may lose writes by itself. The lowest copy counts.
+//! A cluster has no transaction across slots. There each key has its own MULTI, and the position
+//! follows the batch. It is stored in many slots, because each node may lose writes by itself. The
+//! lowest copy counts.
 
 mod client;
 mod fencing;
@@ -146,7 +148,8 @@ impl RedisWriter {
         self.position_keys.iter().map(|key| command(&[b"GET", key])).collect()
     }
 
-    /// The position in the replies to [`Self::position_reads`]. A cache may evict it like any other key, and then continues at `known`.
+    /// The position in the replies to [`Self::position_reads`]. A cache may evict it like any other
+    /// key, and then continues at `known`.
     async fn position_of(&self, replies: &[Option<String>], known: i64) -> i64 {
         let mut copies = Vec::new();
         for (key, reply) in self.position_keys.iter().zip(replies) {
@@ -193,8 +196,10 @@ impl SinkWriter for RedisWriter {
                 "Redis has {} changes of this sink, but {first} were delivered",
                 self.position
             );
-            return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message)
-                .with_hint("It was flushed, or has lost writes in a restart or failover. Delete the sink's keys, and create it again."));
+            return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message).with_hint(
+                "It was flushed, or has lost writes in a restart or failover. Delete the sink's \
+                 keys, and create it again.",
+            ));
         }
         Ok(Some(self.position))
     }
@@ -210,7 +215,8 @@ impl SinkWriter for RedisWriter {
         );
         let position_at = checks.len();
         checks.extend(self.position_reads());
-        // MULTI does not roll back on errors. Only field commands can fail, when the key is not a hash.
+        // MULTI does not roll back on errors. Only field commands can fail, when the key is not a
+        // hash.
         checks.extend(
             keys.iter()
                 .filter(|_| matches!(self.spec.value, RedisValueLayout::Field(..)))

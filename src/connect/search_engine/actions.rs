@@ -13,7 +13,8 @@ use std::collections::BTreeSet;
 
 /// A longer ID fails the whole request.
 const MAX_ID_BYTES: usize = 512;
-/// Each write from outside, such as `_update_by_query`, adds one to a version. The next change must still outrank it.
+/// Each write from outside, such as `_update_by_query`, adds one to a version. The next change must
+/// still outrank it.
 pub(super) const VERSION_STEP: u64 = 1000;
 pub(super) const INDEX_NAMES: &str =
     "up to 255 bytes in lower case, without spaces or \\/*?\"<>|,#: and not starting with ._+-";
@@ -36,7 +37,8 @@ fn text(column: &ArrayRef, row: usize) -> Option<String> {
     column.is_valid(row).then(|| TextColumn::new(column).text(row))
 }
 
-/// Different keys get different IDs: among several values, the delimiter's characters are escaped, and NULL is `\N`.
+/// Different keys get different IDs: among several values, the delimiter's characters are escaped,
+/// and NULL is `\N`.
 fn document_id(key: &[ArrayRef], row: usize, delimiter: &str) -> Result<String> {
     let escaped = |value: String| {
         value

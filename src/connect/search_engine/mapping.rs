@@ -98,7 +98,8 @@ fn has_fraction(number: &str) -> bool {
     }
 }
 
-/// Whether a field would index another value. A floating-point field may round any number but one of an integer type.
+/// Whether a field would index another value. A floating-point field may round any number but one
+/// of an integer type.
 fn is_coerced(value: &Datum<'_>, mapping: &Value) -> Result<bool> {
     let exceeds = |bits: u32| match value {
         Datum::Integer(number) if *number != 0 => {
@@ -123,7 +124,8 @@ fn is_coerced(value: &Datum<'_>, mapping: &Value) -> Result<bool> {
     })
 }
 
-/// Rejects a value that a field or one of its subfields would coerce. The server rejects other misfits itself.
+/// Rejects a value that a field or one of its subfields would coerce. The server rejects other
+/// misfits itself.
 pub(super) fn check(name: &str, value: Datum<'_>, mapping: &Value) -> Result<()> {
     let is_range = mapping["type"].as_str().is_some_and(|kind| kind.ends_with("_range"));
     match value {

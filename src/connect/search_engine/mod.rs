@@ -1,5 +1,6 @@
-//! The sink for OpenSearch and Elasticsearch. Each change has its position as an external version, so a repeat or a late request
-//! cannot overwrite a newer document. `mapping` adds fields to an index and checks values, and `actions` makes bulk requests.
+//! The sink for OpenSearch and Elasticsearch. Each change has its position as an external version,
+//! so a repeat or a late request cannot overwrite a newer document. `mapping` adds fields to an
+//! index and checks values, and `actions` makes bulk requests.
 
 mod actions;
 mod mapping;
@@ -22,7 +23,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 const OVERLOAD_PAUSE: Duration = Duration::from_secs(2);
-/// How long the mappings of an `index_column` are trusted. An index may be rolled over or deleted, so a single one is read for each batch.
+/// How long the mappings of an `index_column` are trusted. An index may be rolled over or deleted,
+/// so a single one is read for each batch.
 const MAPPING_LIFETIME: Duration = Duration::from_secs(5);
 
 pub(crate) struct SearchSinkSpec {
@@ -184,7 +186,8 @@ impl SearchClient {
         self.http.error(format!("status {status} {}", reason(&response.json()["error"])).trim_end())
     }
 
-    /// The fields of an index. Behind an alias or a data stream, the last index is the one that is written.
+    /// The fields of an index. Behind an alias or a data stream, the last index is the one that is
+    /// written.
     async fn fields(&self, index: &str) -> Result<Option<Value>> {
         let response = self.request(Method::GET, &[index, "_mapping"], Vec::new()).await?;
         let found = response.json();
@@ -193,7 +196,8 @@ impl SearchClient {
             && found.as_object().is_some_and(|indexes| indexes.len() > 1)
         {
             return Err(refused(format!(
-                "\"{index}\" stands for several indexes, so upserts would leave old documents behind"
+                "\"{index}\" stands for several indexes, so upserts would leave old documents \
+                 behind"
             )));
         }
         match found.as_object().and_then(|indexes| indexes.values().next_back()?.get("mappings")) {
@@ -202,7 +206,8 @@ impl SearchClient {
         }
     }
 
-    /// Creates an index if need be, and adds the columns that its mapping lacks. An index template goes first. Returns the mapping.
+    /// Creates an index if need be, and adds the columns that its mapping lacks. An index template
+    /// goes first. Returns the mapping.
     async fn prepare(&self, index: &str) -> Result<Value> {
         let known = match self.fields(index).await? {
             Some(known) => known,
@@ -217,7 +222,8 @@ impl SearchClient {
         };
         if self.spec.has_key && known["_data_stream_timestamp"]["enabled"] == true {
             return Err(refused(format!(
-                "\"{index}\" is a data stream, which needs type = 'append-only' without primary_key"
+                "\"{index}\" is a data stream, which needs type = 'append-only' without \
+                 primary_key"
             )));
         }
         let Some(missing) = mapping::missing(&self.spec.properties, &known)? else {
@@ -290,7 +296,8 @@ impl SearchWriter {
                 Err(error)
             };
         };
-        // The error of an ingest pipeline has no type of its own. It is about the row if the index takes other documents.
+        // The error of an ingest pipeline has no type of its own. It is about the row if the index
+        // takes other documents.
         let is_taken = |item: &Value| {
             ["index", "create"]
                 .iter()
@@ -306,7 +313,13 @@ impl SearchWriter {
                     if stored_version(error)
                         > Some(self.sink.version_at(self.sent_end, actions::VERSION_STEP)) =>
                 {
-                    rejected.push((action.row, rejection("another writer, such as a newer sink, has given the document a higher version")));
+                    rejected.push((
+                        action.row,
+                        rejection(
+                            "another writer, such as a newer sink, has given the document a \
+                             higher version",
+                        ),
+                    ));
                 }
                 Some(200..300 | 409) => {}
                 Some(500) if error["type"] == "fail_processor_exception" => {

@@ -1,4 +1,5 @@
-//! A simulated process: a group of tasks that is frozen or killed as one, with its own wall clock and its own I/O faults.
+//! A simulated process: a group of tasks that is frozen or killed as one, with its own wall clock
+//! and its own I/O faults.
 
 use crate::clock;
 use futures::future::BoxFuture;
@@ -41,7 +42,8 @@ pub struct SimulatedProcess {
 }
 
 impl SimulatedProcess {
-    /// A running process. `faults` is called with the name of every fault point that its tasks pass.
+    /// A running process. `faults` is called with the name of every fault point that its tasks
+    /// pass.
     pub fn new(faults: impl Fn(&str) -> InjectedFault + Send + Sync + 'static) -> Arc<Self> {
         let status = watch::channel(ProcessStatus::Running).0;
         Arc::new(SimulatedProcess {
@@ -67,7 +69,8 @@ impl SimulatedProcess {
         self.clock_offset_micros.fetch_add(seconds * 1_000_000, Ordering::Relaxed);
     }
 
-    /// Runs a future, and every task that it spawns, as part of this process. Never returns once the process is killed.
+    /// Runs a future, and every task that it spawns, as part of this process. Never returns once
+    /// the process is killed.
     pub async fn run<T>(self: Arc<Self>, mut future: BoxFuture<'static, T>) -> T {
         let mut status = self.status.subscribe();
         while self.status() != ProcessStatus::Killed {

@@ -29,7 +29,8 @@ fn counted(call: &Expr) -> Option<Expr> {
         .map_or(Some(value.clone()), |filter| when(*filter, value.clone()).end().ok())
 }
 
-/// Some row of a group meets an inequality if its least or its greatest value does. Returns those calls, and the condition on them.
+/// Some row of a group meets an inequality if its least or its greatest value does. Returns those
+/// calls, and the condition on them.
 fn by_extremes(test: &Expr, join: &Join) -> Option<(Vec<Expr>, Option<Expr>)> {
     use Operator::{Gt, GtEq, Lt, LtEq, NotEq};
     let Expr::BinaryExpr(BinaryExpr { left, op: op @ (NotEq | Lt | LtEq | Gt | GtEq), right }) =
@@ -102,7 +103,8 @@ impl CardinalityEstimator<'_> {
         Ok(swapped?.data)
     }
 
-    /// Groups the subquery of a semi, anti or mark join whose keys repeat on both sides, since the join visits every pair.
+    /// Groups the subquery of a semi, anti or mark join whose keys repeat on both sides, since the
+    /// join visits every pair.
     pub fn reduce_subqueries(&self, plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         plan.map_all_up(|node| match &node {
             LogicalPlan::Join(join) => {
@@ -144,7 +146,8 @@ impl CardinalityEstimator<'_> {
         }))
     }
 
-    /// Computes each large `count(DISTINCT)` by a grouping of its own, which can spill, and joins the results.
+    /// Computes each large `count(DISTINCT)` by a grouping of its own, which can spill, and joins
+    /// the results.
     pub fn split_distinct_counts(&self, plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         plan.map_all_up(|node| {
             let LogicalPlan::Aggregate(aggregate) = &node else { return Ok(Transformed::no(node)) };

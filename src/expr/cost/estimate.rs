@@ -20,7 +20,8 @@ const DEFAULT_VALUE_BYTES: f64 = 16.0;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ColumnEstimate {
-    /// The distinct values before any filter, so that a join passes on the selectivity of each side.
+    /// The distinct values before any filter, so that a join passes on the selectivity of each
+    /// side.
     pub domain: f64,
     /// The rows of the table that it comes from, which bound the combinations of several columns.
     pub table_rows: f64,
@@ -76,7 +77,8 @@ impl RowEstimate {
         keys.into_iter().map(|key| self.of_expr(key, schema).domain).product::<f64>().min(self.rows)
     }
 
-    /// How many rows share a row's keys. A value that fills a tenth of the sample counts, however many others there are.
+    /// How many rows share a row's keys. A value that fills a tenth of the sample counts, however
+    /// many others there are.
     pub(super) fn repetitions(&self, keys: &[&Expr], schema: &DFSchema) -> f64 {
         let sampled = keys
             .iter()

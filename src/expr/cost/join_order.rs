@@ -1,6 +1,7 @@
 //! Orders inner joins by dynamic programming over connected subsets of their inputs.
 //!
-//! The cost is the sum of the intermediate results: what a query hashes or probes with, and what a view stores.
+//! The cost is the sum of the intermediate results: what a query hashes or probes with, and what a
+//! view stores.
 
 use super::estimate::{ColumnEstimate, DEFAULT_SELECTIVITY, key_domain};
 use super::{CardinalityEstimator, MIN_ROWS, RowEstimate, is_dominant, with_schema};
@@ -107,7 +108,8 @@ impl<'p> JoinGraph<'p> {
                         ));
                     }
                 }
-                // A join compares one member of each side, which would leave two of one input unchecked.
+                // A join compares one member of each side, which would leave two of one input
+                // unchecked.
                 (class.iter().fold(0, |set, member| set | member.0).count_ones() as usize
                     == class.len())
                 .then_some(())?;
@@ -121,7 +123,8 @@ impl<'p> JoinGraph<'p> {
         Some(())
     }
 
-    /// One equality for each class with members on both sides. That of the largest table is most likely a part of the side's key.
+    /// One equality for each class with members on both sides. That of the largest table is most
+    /// likely a part of the side's key.
     fn keys(&self, sides: [InputSet; 2]) -> impl Iterator<Item = [(&'p Expr, ColumnEstimate); 2]> {
         self.classes.iter().filter_map(move |class| {
             let member = |side| {
@@ -216,7 +219,8 @@ impl<'p> JoinGraph<'p> {
 }
 
 impl CardinalityEstimator<'_> {
-    /// Reorders the joins of an optimized plan. If it has changed, its projections need optimizing again.
+    /// Reorders the joins of an optimized plan. If it has changed, its projections need optimizing
+    /// again.
     pub fn order_joins(&self, plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         if matches!(plan, LogicalPlan::Join(_)) {
             if let Some(lowered) = self.lower_semi_join(&plan) {

@@ -1,7 +1,8 @@
-//! Cost-based planning, for queries and views alike. It runs on optimized logical plans, and leaves alone what it has no statistics for.
+//! Cost-based planning, for queries and views alike. It runs on optimized logical plans, and leaves
+//! alone what it has no statistics for.
 //!
-//! `statistics` describes a relation, `estimate` derives the rows of a plan, `join_order` reorders joins, and `batch` has the rewrites
-//! that only suit a query.
+//! `statistics` describes a relation, `estimate` derives the rows of a plan, `join_order` reorders
+//! joins, and `batch` has the rewrites that only suit a query.
 
 mod batch;
 mod estimate;
@@ -18,7 +19,8 @@ use std::sync::Arc;
 /// A plan that handles fewer rows stays as it was written.
 pub const MIN_ROWS: f64 = 5000.0;
 
-/// Whether an input of a view's join is so large that it is better read from its table than copied, if the join has that table's key.
+/// Whether an input of a view's join is so large that it is better read from its table than copied,
+/// if the join has that table's key.
 pub fn is_dominant(rows: f64, other_rows: f64) -> bool {
     const DOMINANT_ROWS: f64 = 100_000.0;
     const DOMINANT_RATIO: f64 = 3.0;

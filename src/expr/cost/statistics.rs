@@ -1,4 +1,5 @@
-//! What is known of a relation's rows: their number, a sample, and the distinct values of each column.
+//! What is known of a relation's rows: their number, a sample, and the distinct values of each
+//! column.
 
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::SchemaRef;
@@ -17,7 +18,8 @@ pub struct RelationStatistics {
 }
 
 impl RelationStatistics {
-    /// Each cluster has rows that are stored together. Columns beyond those of the schema are ignored.
+    /// Each cluster has rows that are stored together. Columns beyond those of the schema are
+    /// ignored.
     pub fn new(schema: &SchemaRef, rows: usize, clusters: &[RecordBatch]) -> Result<Self> {
         let sample = arrow::compute::concat_batches(schema, clusters)?;
         let cluster_of = Vec::from_iter(
@@ -36,7 +38,8 @@ impl RelationStatistics {
     }
 }
 
-/// The estimator Duj1 of Haas and Stokes. A value counts once per cluster, because equal values are often stored together.
+/// The estimator Duj1 of Haas and Stokes. A value counts once per cluster, because equal values are
+/// often stored together.
 fn distinct(values: &ArrayRef, cluster_of: &[usize], rows: f64) -> Option<f64> {
     cluster_of.first()?;
     let mut hashes = vec![0; values.len()];

@@ -1,4 +1,5 @@
-//! Aggregate and window calls over one batch. They use the query engine's accumulators, so both give the same values.
+//! Aggregate and window calls over one batch. They use the query engine's accumulators, so both
+//! give the same values.
 
 use crate::range_keys::PartitionCall;
 use arrow::array::{

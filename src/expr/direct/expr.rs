@@ -104,7 +104,8 @@ impl DirectExpr {
             .all(|operand| matches!(operand, DirectOperand::Parameter(_) | DirectOperand::Now))
     }
 
-    /// One value for each row. A parameter has one value, or one for each row. `subqueries` has the values of [`Self::subqueries`].
+    /// One value for each row. A parameter has one value, or one for each row. `subqueries` has the
+    /// values of [`Self::subqueries`].
     pub fn evaluate(
         &self,
         columns: &[ArrayRef],

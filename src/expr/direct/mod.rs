@@ -1,7 +1,8 @@
-//! Direct plans: parameterised plans for queries that read few rows. They run without the query engine, and a prepared statement keeps its plan.
+//! Direct plans: parameterised plans for queries that read few rows. They run without the query
+//! engine, and a prepared statement keeps its plan.
 //!
-//! A plan is a tree of select-project-join blocks and the operators between them. A correlated subplan runs once for each outer row, whose values
-//! it gets as further parameters.
+//! A plan is a tree of select-project-join blocks and the operators between them. A correlated
+//! subplan runs once for each outer row, whose values it gets as further parameters.
 
 mod calls;
 mod expr;
@@ -61,7 +62,8 @@ pub enum DirectNode {
     WorkTable(String),
 }
 
-/// A select-project-join block. It starts with one row without columns, and each join appends those of its source.
+/// A select-project-join block. It starts with one row without columns, and each join appends those
+/// of its source.
 #[derive(Debug, Default)]
 pub struct DirectSelect {
     /// Conditions on the parameters alone.
@@ -70,7 +72,8 @@ pub struct DirectSelect {
     pub joins: Vec<DirectJoin>,
     /// Empty if the rows come in the wanted order.
     pub sort: Vec<(DirectExpr, SortOptions)>,
-    /// The number of joins that give all sort keys, unless that is all. With a LIMIT, the others run only for the first rows.
+    /// The number of joins that give all sort keys, unless that is all. With a LIMIT, the others
+    /// run only for the first rows.
     pub sorts_after: Option<usize>,
     /// OFFSET.
     pub skip: Option<DirectExpr>,
@@ -85,7 +88,8 @@ pub struct DirectJoin {
     pub source: DirectSource,
     /// The types of the source's columns.
     pub types: Vec<DataType>,
-    /// For a source that is read once: equal values of the rows so far and of the source's own columns. The conditions check them again.
+    /// For a source that is read once: equal values of the rows so far and of the source's own
+    /// columns. The conditions check them again.
     pub hash_keys: Vec<[DirectExpr; 2]>,
     /// For a LEFT JOIN, the conditions of a match.
     pub outer: Option<Vec<DirectExpr>>,
@@ -97,7 +101,8 @@ pub struct DirectJoin {
 #[derive(Debug)]
 pub enum DirectSource {
     Keys(DirectRead, KeyAccess),
-    /// The rows that any of several keys finds, once each. The positions are those of the relation's key among the columns.
+    /// The rows that any of several keys finds, once each. The positions are those of the
+    /// relation's key among the columns.
     AnyOf(Vec<(DirectRead, KeyAccess)>, Vec<usize>),
     Scan(DirectRead),
     Nearest(DirectRead, NearestRead),
@@ -115,7 +120,8 @@ pub struct DirectRead {
 /// A key prefix, and a range on the next key column.
 #[derive(Debug)]
 pub struct KeyAccess {
-    /// An expression or partial index. It is searched in the relation's place, and gives the keys of the rows.
+    /// An expression or partial index. It is searched in the relation's place, and gives the keys
+    /// of the rows.
     pub index: Option<ObjectId>,
     /// At most one column has several values, and only if none depends on the rows so far.
     pub prefix: Vec<DirectKeyValues>,
@@ -155,7 +161,8 @@ pub struct TermRead {
     pub conditions: Vec<(u8, TermOperator, DirectExpr)>,
     /// Whether an operand depends on the rows so far.
     pub is_correlated: bool,
-    /// The conditions themselves, for a search that is not exact. They read the columns of `checked`, and then those of the rows so far.
+    /// The conditions themselves, for a search that is not exact. They read the columns of
+    /// `checked`, and then those of the rows so far.
     pub checks: Vec<DirectExpr>,
     /// The wanted columns, and those that only the checks need.
     pub checked: DirectRead,
@@ -181,7 +188,8 @@ impl DirectSubplan {
 pub struct DirectSubquery {
     pub plan: DirectSubplan,
     pub test: SubqueryTest<DirectExpr>,
-    /// From CASE, AND and OR around it. It runs only for rows that meet them in order, and is NULL for the others.
+    /// From CASE, AND and OR around it. It runs only for rows that meet them in order, and is NULL
+    /// for the others.
     pub guards: Vec<DirectExpr>,
     pub data_type: DataType,
 }

@@ -1,4 +1,5 @@
-//! Functions of arrays (Postgres' chapter 9.19). Elements are equal as in `IS NOT DISTINCT FROM`, but for `@>`, `<@` and `&&`, where NULL equals nothing.
+//! Functions of arrays (Postgres' chapter 9.19). Elements are equal as in `IS NOT DISTINCT FROM`,
+//! but for `@>`, `<@` and `&&`, where NULL equals nothing.
 
 use super::kernel::KernelCall;
 use super::types::ArgType;

@@ -210,7 +210,8 @@ pub(super) fn all() -> Vec<Overload> {
     }
 }
 
-/// Signatures of DataFusion's hash functions that PostgreSQL lacks. Only plans stored by the first release call them.
+/// Signatures of DataFusion's hash functions that PostgreSQL lacks. Only plans stored by the first
+/// release call them.
 pub(super) fn stored_only() -> Vec<Overload> {
     functions! {
         "sha224"(text: Text) -> Bytea { Sha224::digest(text).to_vec() }

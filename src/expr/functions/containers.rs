@@ -1,4 +1,5 @@
-//! What the binder calls for the syntax of arrays and rows: constructors, subscripts, slices, assignment, ANY and ALL.
+//! What the binder calls for the syntax of arrays and rows: constructors, subscripts, slices,
+//! assignment, ANY and ALL.
 //!
 //! Where the arguments do not determine the result type, the first argument is a NULL of that type.
 

@@ -1,4 +1,5 @@
-//! Date/time functions (Postgres' chapter 9.9). `extract` and related functions are in [`crate::dates`].
+//! Date/time functions (Postgres' chapter 9.9). `extract` and related functions are in
+//! [`crate::dates`].
 
 use super::Overload;
 use super::kernel::{

@@ -13,7 +13,8 @@ use eddyline_types::{Error, Result, SqlState};
 /// Returns its first argument. The others are those of [`check`], with a NULL for the type.
 pub const CHECKED: &str = "eddy_domain_checked";
 
-/// Checks values of type `of`, or the elements of arrays of them. An empty condition stands for NOT NULL.
+/// Checks values of type `of`, or the elements of arrays of them. An empty condition stands for NOT
+/// NULL.
 pub fn check(values: &ArrayRef, of: &DataType, condition: &[u8], message: &str) -> Result<()> {
     if values.as_list_opt::<i32>().is_some() && !values.data_type().equals_datatype(of) {
         // A slice shares its elements with other rows.

@@ -1,6 +1,8 @@
-//! Enum values are stored as their labels, and compare by their ranks. These functions convert between the two, also inside arrays.
+//! Enum values are stored as their labels, and compare by their ranks. These functions convert
+//! between the two, also inside arrays.
 //!
-//! The arguments are a NULL of the result type, the value, all labels in order, and the type's name and catalog id.
+//! The arguments are a NULL of the result type, the value, all labels in order, and the type's name
+//! and catalog id.
 
 use super::containers::column;
 use super::kernel::KernelCall;

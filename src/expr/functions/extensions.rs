@@ -13,7 +13,8 @@ use std::sync::LazyLock;
 /// From 1582-10-15 to the Unix epoch, in units of 100 ns.
 const GREGORIAN_TICKS: u64 = 122_192_928_000_000_000;
 
-/// Whether a function belongs to one of them. It then counts as part of the schema `public`, and a user's function of its name comes first.
+/// Whether a function belongs to one of them. It then counts as part of the schema `public`, and a
+/// user's function of its name comes first.
 pub fn has_function(name: &str) -> bool {
     static NAMES: LazyLock<Vec<&str>> =
         LazyLock::new(|| all().iter().map(|overload| overload.name).chain(["l2_norm"]).collect());

@@ -230,7 +230,8 @@ fn infinite(time: i64) -> bool {
     matches!(time, i64::MIN | i64::MAX)
 }
 
-/// Formats a timestamp. Consecutive rows often share a day, so the last result of a date-only template is cached.
+/// Formats a timestamp. Consecutive rows often share a day, so the last result of a date-only
+/// template is cached.
 fn moment_text(time: i64, zone: Option<Zone>, pattern: &str) -> Result<Option<String>> {
     thread_local! {
         static LAST_DAY: std::cell::RefCell<(String, i64, String)> = Default::default();

@@ -1,4 +1,5 @@
-//! JSONB modification: concatenation, deletion, `jsonb_set`, `jsonb_insert` and `jsonb_strip_nulls`.
+//! JSONB modification: concatenation, deletion, `jsonb_set`, `jsonb_insert` and
+//! `jsonb_strip_nulls`.
 
 use arrow::array::{ArrayRef, AsArray};
 use eddyline_types::json::{self, ArrayBuilder, Json, ObjectBuilder};

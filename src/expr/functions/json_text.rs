@@ -1,4 +1,5 @@
-//! Functions of `json`. They keep the order of keys, repeated keys and white space, and lay out new text as PostgreSQL does.
+//! Functions of `json`. They keep the order of keys, repeated keys and white space, and lay out new
+//! text as PostgreSQL does.
 
 use super::json::{JsonColumn, timestamp_text};
 use super::json_modify::{invalid, strings};

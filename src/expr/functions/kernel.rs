@@ -1,4 +1,5 @@
-//! Vectorizes scalar functions: typed column readers and builders, and the macro that generates the row loop.
+//! Vectorizes scalar functions: typed column readers and builders, and the macro that generates the
+//! row loop.
 
 use super::types::ArgType;
 use arrow::array::*;
@@ -397,7 +398,8 @@ lists! {
     JsonbList of Jsonb: Json<'_>;
 }
 
-/// Signatures with bodies over values: `"left"(text: Text, count: Int4) -> Text { ... }`. A NULL among the arguments gives NULL.
+/// Signatures with bodies over values: `"left"(text: Text, count: Int4) -> Text { ... }`. A NULL
+/// among the arguments gives NULL.
 macro_rules! functions {
     ($($name:literal($($arg:ident: $kind:ident),*) -> $out:ident $body:block)*) => {
         vec![$(

@@ -13,7 +13,8 @@ use arrow::datatypes::Field;
 use eddyline_types::{Error, Result, SqlState, map};
 use std::sync::Arc;
 
-/// Builds maps. The arguments are the keys, the values, and whether a duplicate key replaces the earlier one.
+/// Builds maps. The arguments are the keys, the values, and whether a duplicate key replaces the
+/// earlier one.
 fn build(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let (mut keys, mut values, mut lengths) = (Vec::new(), Vec::new(), Vec::new());
     for row in 0..call.rows {

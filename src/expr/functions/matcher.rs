@@ -1,5 +1,5 @@
-//! Runs a translated regular expression. Plain patterns take linear time. Lookaround, back references and the search for the longest
-//! alternative backtrack, within a step limit.
+//! Runs a translated regular expression. Plain patterns take linear time. Lookaround, back
+//! references and the search for the longest alternative backtrack, within a step limit.
 
 use crate::blocking::SLOW_REGEX_STEPS;
 use eddyline_env::watchdog;
@@ -22,9 +22,15 @@ pub(super) struct RegexMatcher {
 
 fn failure(error: fancy_regex::Error) -> Error {
     let message = match error {
-        fancy_regex::Error::RuntimeError(_) => format!("regular expression is too complex: it takes over {MAX_STEPS} backtracking steps"),
-        fancy_regex::Error::ParseError(_, why) => format!("invalid regular expression: {}", why.to_string().to_lowercase()),
-        _ => "invalid regular expression: it is too large, or has an invalid range, bound or back reference".to_owned(),
+        fancy_regex::Error::RuntimeError(_) => format!(
+            "regular expression is too complex: it takes over {MAX_STEPS} backtracking steps"
+        ),
+        fancy_regex::Error::ParseError(_, why) => {
+            format!("invalid regular expression: {}", why.to_string().to_lowercase())
+        }
+        _ => "invalid regular expression: it is too large, or has an invalid range, bound or back \
+              reference"
+            .to_owned(),
     };
     Error::user(SqlState("2201B"), message)
 }
@@ -73,7 +79,8 @@ impl RegexMatcher {
         }
     }
 
-    /// All matches from a byte offset, up to the first error. `^` and lookbehind still see the preceding text.
+    /// All matches from a byte offset, up to the first error. `^` and lookbehind still see the
+    /// preceding text.
     pub fn all<'t>(
         &self,
         text: &'t str,

@@ -181,7 +181,8 @@ fn width_bucket(value: f64, low: f64, high: f64, count: i32) -> Result<i32> {
     })
 }
 
-/// Above this, the standard library's `asinh` and `acosh` may overflow inside, and both equal `ln(2x)`.
+/// Above this, the standard library's `asinh` and `acosh` may overflow inside, and both equal
+/// `ln(2x)`.
 const HUGE: f64 = 1e150;
 
 fn log_of_double(value: f64) -> f64 {

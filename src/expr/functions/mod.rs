@@ -1,8 +1,11 @@
-//! Postgres' functions and operators: each name has the signatures that PostgreSQL has, and a call is resolved as there.
+//! Postgres' functions and operators: each name has the signatures that PostgreSQL has, and a call
+//! is resolved as there.
 //!
-//! Reading order: [`types`] (signature types), [`mod@resolve`] (overload resolution), [`kernel`] (vectorization),
-//! this file (the registry), and a module for each chapter of Postgres' documentation. These functions are compared with PostgreSQL over a
-//! grid of arguments (`tests/it/functions.rs`). DataFusion's other functions are not callable unless explicitly exposed.
+//! Reading order: [`types`] (signature types), [`mod@resolve`] (overload resolution), [`kernel`]
+//! (vectorization), this file (the registry), and a module for each chapter of Postgres'
+//! documentation. These functions are compared with PostgreSQL over a grid of arguments
+//! (`tests/it/functions.rs`). DataFusion's other functions are not callable unless explicitly
+//! exposed.
 
 pub mod kernel;
 pub mod resolve;
@@ -165,7 +168,8 @@ pub fn chapters() -> Vec<(&'static str, Vec<Overload>)> {
     ]
 }
 
-/// Marks a function that has another result type in stored plans of earlier releases, which call it by its plain name.
+/// Marks a function that has another result type in stored plans of earlier releases, which call it
+/// by its plain name.
 pub const REVISED: &str = "eddy_v2_";
 
 type OverloadsByName = BTreeMap<&'static str, Vec<Overload>>;
@@ -185,7 +189,8 @@ static LEGACY: LazyLock<OverloadsByName> = LazyLock::new(|| {
 static STORED_ONLY: LazyLock<OverloadsByName> =
     LazyLock::new(|| by_name(bytes::stored_only().into_iter()));
 
-/// Whether a legacy function needs a name of its own. The others are told from today's by the storage of their `numeric` arguments.
+/// Whether a legacy function needs a name of its own. The others are told from today's by the
+/// storage of their `numeric` arguments.
 fn is_revised(name: &str) -> bool {
     LEGACY.get(name).is_some_and(|overloads| !overloads[0].args.contains(&ArgType::LegacyNumeric))
 }
@@ -224,7 +229,8 @@ pub fn is_registered(function: &ScalarUDF) -> bool {
     function.inner().downcast_ref::<OverloadedFunction>().is_some()
 }
 
-/// Resolves a call; `None`: the function is not in this registry. An argument of type `Null` is an untyped literal or parameter.
+/// Resolves a call; `None`: the function is not in this registry. An argument of type `Null` is an
+/// untyped literal or parameter.
 pub fn resolve_call<'f>(
     function: &'f ScalarUDF,
     args: &[DataType],
@@ -308,7 +314,8 @@ impl OverloadedFunction {
             }
         }
         let found = resolve(self.name, &self.overloads, args);
-        // The binder casts every argument, so only an earlier release has left a number in another storage.
+        // The binder casts every argument, so only an earlier release has left a number in another
+        // storage.
         if found.as_ref().is_ok_and(|found| found.args.contains(&pg_types::NUMERIC))
             && !args.contains(&pg_types::NUMERIC)
             && let Some(legacy) = LEGACY.get(self.name)

@@ -1,6 +1,7 @@
 //! Functions and operators of ranges.
 //!
-//! A bound is a cut just below or just above a value, so inclusive and exclusive bounds compare in one order.
+//! A bound is a cut just below or just above a value, so inclusive and exclusive bounds compare in
+//! one order.
 
 use super::kernel::KernelCall;
 use super::types::ArgType::{self, AnyElement, AnyRange};

@@ -219,14 +219,16 @@ fn similar(pattern: &str, escape: &str) -> Result<String> {
     let mut out = String::from("^(?:");
     let mut chars = pattern.chars();
     let mut in_brackets = false;
-    // Two escaped quotes enclose what `substring` returns. What comes before them matches as little as it can.
+    // Two escaped quotes enclose what `substring` returns. What comes before them matches as little
+    // as it can.
     let mut separators = [")(", ")(?:"].into_iter();
     let mut quantifiers: Vec<usize> = Vec::new();
     while let Some(c) = chars.next() {
         match c {
             c if Some(c) == mark => match chars.next() {
                 Some('"') if !in_brackets => {
-                    let message = "SQL regular expression may not contain more than two escape-double-quote separators";
+                    let message = "SQL regular expression may not contain more than two \
+                                   escape-double-quote separators";
                     if separators.len() == 2 {
                         quantifiers.iter().rev().for_each(|end| out.insert(*end, '?'));
                     }

@@ -16,7 +16,8 @@ pub struct ResolvedCall<'a> {
     pub result: DataType,
 }
 
-/// Chooses an overload. An argument of type `Null` is untyped: a string literal, NULL or a parameter.
+/// Chooses an overload. An argument of type `Null` is untyped: a string literal, NULL or a
+/// parameter.
 pub fn resolve<'a>(
     name: &str,
     overloads: &'a [Overload],
@@ -99,7 +100,8 @@ fn select<'a>(
     }
 }
 
-/// Untyped arguments are text if any candidate accepts text there; otherwise they take the category that all candidates share.
+/// Untyped arguments are text if any candidate accepts text there; otherwise they take the category
+/// that all candidates share.
 fn by_category<'a>(mut left: Vec<&'a Overload>, args: &[DataType]) -> Option<Vec<&'a Overload>> {
     let open: Vec<usize> = (0..args.len()).filter(|i| is_untyped(&args[*i])).collect();
     if open.is_empty() {
@@ -219,8 +221,10 @@ pub fn unknown(name: &str, args: &[DataType]) -> Error {
     } else {
         format!("function {call} does not exist")
     };
-    Error::user(SqlState::UNDEFINED_FUNCTION, message)
-        .with_hint(format!("No {what} matches the given name and argument types. You might need to add explicit type casts."))
+    Error::user(SqlState::UNDEFINED_FUNCTION, message).with_hint(format!(
+        "No {what} matches the given name and argument types. You might need to add explicit type \
+         casts."
+    ))
 }
 
 fn ambiguous(name: &str, args: &[DataType]) -> Error {

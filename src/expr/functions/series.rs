@@ -120,7 +120,8 @@ impl<T: SeriesColumn, S: SeriesColumn, A: Fn(T::Value, S::Value) -> Option<T::Va
         }
     }
 
-    /// Appends the current row's values until its series ends or there are `most`. Returns `false` if the series is NULL.
+    /// Appends the current row's values until its series ends or there are `most`. Returns `false`
+    /// if the series is NULL.
     fn fill(&mut self, values: &mut Vec<T::Value>, most: usize) -> Result<bool> {
         let bounds = argument(&self.start, self.row)?.zip(argument(&self.stop, self.row)?);
         let Some(((start, stop), step)) = bounds.zip(argument(&self.step, self.row)?) else {
@@ -194,7 +195,8 @@ impl<T: SeriesColumn, S: SeriesColumn, A: Fn(T::Value, S::Value) -> Option<T::Va
                 return Err(too_large());
             }
             if let Err(error) = memory::check() {
-                // A series beyond the fixed limit is an error of its row, however much memory there is.
+                // A series beyond the fixed limit is an error of its row, however much memory there
+                // is.
                 return Err(
                     if self.rows == 1 && self.has_more_than(MAX_ELEMENTS - values.len())? {
                         too_large()

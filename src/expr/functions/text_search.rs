@@ -1,4 +1,5 @@
-//! Functions and operators of `tsvector` and `tsquery`. The binder adds the configuration where a call leaves it out.
+//! Functions and operators of `tsvector` and `tsquery`. The binder adds the configuration where a
+//! call leaves it out.
 
 use super::json_modify::strings;
 use super::kernel::{
@@ -313,7 +314,8 @@ pub(super) fn all() -> Vec<Overload> {
     all
 }
 
-/// Whether a function came with text search. One of that name that a user has defined takes precedence, as it did in earlier releases.
+/// Whether a function came with text search. One of that name that a user has defined takes
+/// precedence, as it did in earlier releases.
 pub fn is_text_search_function(name: &str) -> bool {
     matches!(name, "strip" | "setweight" | "numnode")
         || ["tsvector", "tsquery"].iter().any(|of| name.contains(of))

@@ -24,7 +24,8 @@ pub(super) const DAYS: [&str; 7] =
 pub(super) const ROMAN: [&str; 12] =
     ["I", "II", "III", "IV", "V", "VI", "VII", "VIII", "IX", "X", "XI", "XII"];
 
-/// Template patterns, each before its prefixes. All match in upper and lower case; month and day names also match capitalized.
+/// Template patterns, each before its prefixes. All match in upper and lower case; month and day
+/// names also match capitalized.
 const FIELDS: [&str; 57] = [
     "A.D.", "A.M.", "AD", "AM", "B.C.", "BC", "CC", "DAY", "DDD", "DD", "DY", "Day", "Dy", "D",
     "FF1", "FF2", "FF3", "FF4", "FF5", "FF6", "HH24", "HH12", "HH", "IDDD", "ID", "IW", "IYYY",
@@ -37,7 +38,8 @@ const FIELDS: [&str; 57] = [
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum TimeToken {
     Text(String),
-    /// A pattern: its canonical name, whether it was lower case, whether FM applies, and a `TH` (true) or `th` (false) suffix.
+    /// A pattern: its canonical name, whether it was lower case, whether FM applies, and a `TH`
+    /// (true) or `th` (false) suffix.
     Field {
         name: &'static str,
         small: bool,

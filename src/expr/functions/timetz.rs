@@ -1,4 +1,5 @@
-//! Operators and casts of `timetz`. The binder calls them, and passes the instant at which a zone's offset is taken.
+//! Operators and casts of `timetz`. The binder calls them, and passes the instant at which a zone's
+//! offset is taken.
 
 use super::Overload;
 use super::kernel::{Bool, Date, Int4, Interval, Text, TimeTz, Timestamptz, functions};

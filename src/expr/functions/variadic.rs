@@ -1,4 +1,5 @@
-//! Functions of arguments of any type and number: `concat`, `format`, `||` with text on one side, counts of NULLs.
+//! Functions of arguments of any type and number: `concat`, `format`, `||` with text on one side,
+//! counts of NULLs.
 
 use super::arrays::{elements, range};
 use super::kernel::KernelCall;

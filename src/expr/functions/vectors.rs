@@ -11,7 +11,8 @@ use eddyline_types::vector::{self, DistanceMetric, VectorBuilder, VectorColumn, 
 use eddyline_types::{Error, Result, SqlState};
 use std::sync::Arc;
 
-/// The embedding function. Planners extract its calls from expressions; the first argument holds the endpoint's options.
+/// The embedding function. Planners extract its calls from expressions; the first argument holds
+/// the endpoint's options.
 pub const EMBEDDING: &str = "openai_embedding";
 
 /// Applies a declared length: `eddy_vector_of(vector, n)`.
@@ -97,8 +98,10 @@ fn subvector(all: &[f32], start: i32, count: i32) -> Vec<f32> {
 }
 
 fn misplaced_embedding(_options: eddyline_types::json::Json<'_>, _text: &str) -> Result<Vec<f32>> {
-    Err(Error::unsupported("openai_embedding() is not supported here")
-        .with_hint("Call it in the select list of a materialized view or sink, or in a SELECT with a constant or a parameter as its text."))
+    Err(Error::unsupported("openai_embedding() is not supported here").with_hint(
+        "Call it in the select list of a materialized view or sink, or in a SELECT with a \
+         constant or a parameter as its text.",
+    ))
 }
 
 /// The cast to `vector(n)`, also of the elements of an array.

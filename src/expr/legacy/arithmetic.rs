@@ -1,7 +1,9 @@
-//! Arithmetic of NUMERIC without precision: values with 38 digits before and 38 after the point, in 256 bits.
+//! Arithmetic of NUMERIC without precision: values with 38 digits before and 38 after the point, in
+//! 256 bits.
 //!
-//! Results are exact where 38 digits after the point suffice, else rounded half away from zero. A quotient has as many digits as Postgres gives it: at least
-//! 16 significant ones. What does not fit before the point is an error.
+//! Results are exact where 38 digits after the point suffice, else rounded half away from zero. A
+//! quotient has as many digits as Postgres gives it: at least 16 significant ones. What does not
+//! fit before the point is an error.
 
 use crate::operators::Arithmetic;
 use arrow::datatypes::i256;
@@ -97,7 +99,8 @@ pub fn multiply(a: i256, b: i256) -> Result<i256, ArrowError> {
     }
 }
 
-/// The weight and value of the first base-10000 digit, from which PostgreSQL derives a quotient's scale.
+/// The weight and value of the first base-10000 digit, from which PostgreSQL derives a quotient's
+/// scale.
 pub(crate) fn first_group(value: i256, scale: u32) -> (i32, i32) {
     let digits = value.wrapping_abs().to_string();
     let before = digits.len() as i32 - scale as i32;
@@ -180,7 +183,8 @@ pub fn root(a: i256, b: i256) -> Result<i256, ArrowError> {
     )
 }
 
-/// [`divide`] for integers such as sums and counts. Avoids 256-bit arithmetic unless the divisor is very large.
+/// [`divide`] for integers such as sums and counts. Avoids 256-bit arithmetic unless the divisor is
+/// very large.
 pub fn divide_whole(a: i128, b: i128) -> Result<i256, ArrowError> {
     if b == 0 {
         return Err(ArrowError::DivideByZero);

@@ -1,4 +1,5 @@
-//! NUMERIC functions. As in PostgreSQL, roots, exponentials and logarithms have 16 significant digits, or the scale of their arguments.
+//! NUMERIC functions. As in PostgreSQL, roots, exponentials and logarithms have 16 significant
+//! digits, or the scale of their arguments.
 
 use super::arithmetic::{
     SCALE, checked, divide, divide_rounded, first_group, multiply, overflow, pow10, power, rounded,

@@ -1,7 +1,9 @@
-//! Arithmetic operators on numbers, dates, times and intervals, with PostgreSQL's results and errors.
+//! Arithmetic operators on numbers, dates, times and intervals, with PostgreSQL's results and
+//! errors.
 //!
-//! DataFusion's operators wrap on integer overflow, return infinity for `1.0 / 0`, and are rewritten by rules that ignore overflow,
-//! rounding and errors. The SQL front end therefore plans `+ - * / % ^` as opaque functions.
+//! DataFusion's operators wrap on integer overflow, return infinity for `1.0 / 0`, and are
+//! rewritten by rules that ignore overflow, rounding and errors. The SQL front end therefore plans
+//! `+ - * / % ^` as opaque functions.
 //!
 //! Reading order: [`types`] (type resolution), `numeric`, [`time`], this file (the functions).
 
@@ -54,7 +56,8 @@ impl Arithmetic {
         Arithmetic::Power,
     ];
 
-    /// Stored plans of earlier releases call the first function, whose results beyond 38 digits are [`LEGACY_NUMERIC`].
+    /// Stored plans of earlier releases call the first function, whose results beyond 38 digits are
+    /// [`LEGACY_NUMERIC`].
     fn names(self) -> [&'static str; 2] {
         match self {
             Arithmetic::Add => ["eddy_add", "eddy_numeric_add"],
@@ -149,8 +152,10 @@ pub fn no_operator(left: &DataType, symbol: &str, right: &DataType) -> Error {
         pg_types::name(left),
         pg_types::name(right)
     );
-    Error::user(SqlState::UNDEFINED_FUNCTION, message)
-        .with_hint("No operator matches the given name and argument types. You might need to add explicit type casts.")
+    Error::user(SqlState::UNDEFINED_FUNCTION, message).with_hint(
+        "No operator matches the given name and argument types. You might need to add explicit \
+         type casts.",
+    )
 }
 
 impl ArithmeticFunction {
@@ -179,7 +184,8 @@ impl ScalarUDFImpl for ArithmeticFunction {
 
     fn schema_name(&self, args: &[Expr]) -> Result<String> {
         match args {
-            // The planner repeatedly requests the name of every subexpression, so full names would take cubic time on long chains.
+            // The planner repeatedly requests the name of every subexpression, so full names would
+            // take cubic time on long chains.
             [left, right] if is_large(args) => {
                 let mut hasher = std::hash::DefaultHasher::new();
                 (left, right).hash(&mut hasher);
@@ -365,7 +371,8 @@ fn apply(
     }
 }
 
-/// Timestamps moved by a constant interval that needs no calendar. `None` for other intervals, and near the ends of the range.
+/// Timestamps moved by a constant interval that needs no calendar. `None` for other intervals, and
+/// near the ends of the range.
 fn shifted(op: Arithmetic, moments: &Operand, by: &Operand) -> Option<ArrayRef> {
     /// About 2,300 years.
     const SAFE_MICROS: u64 = 1 << 56;
@@ -392,7 +399,8 @@ fn shifted(op: Arithmetic, moments: &Operand, by: &Operand) -> Option<ArrayRef> 
     (largest < SAFE_MICROS).then(|| Arc::new(moved()) as ArrayRef)
 }
 
-/// Timestamps moved by any interval. Arrow's kernel has no infinities, and its calendar begins and ends before PostgreSQL's.
+/// Timestamps moved by any interval. Arrow's kernel has no infinities, and its calendar begins and
+/// ends before PostgreSQL's.
 fn moved_by_calendar(
     op: Arithmetic,
     moments: &Operand,
@@ -491,7 +499,8 @@ where
     Ok(())
 }
 
-/// Arrow checks only integer divisors. A NULL dividend gives NULL instead of an error, as in PostgreSQL.
+/// Arrow checks only integer divisors. A NULL dividend gives NULL instead of an error, as in
+/// PostgreSQL.
 fn refuse_float_zero(left: &Operand, right: &Operand) -> Result<(), ArrowError> {
     let divisors = &right.array;
     let is_zero = |i: usize| match divisors.data_type() {

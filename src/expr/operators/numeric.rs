@@ -1,6 +1,7 @@
 //! Arithmetic over columns of `numeric`.
 //!
-//! Where each operand has one scale and its coefficients fit 64 bits, `+`, `-` and `*` are loops over integers that cannot overflow.
+//! Where each operand has one scale and its coefficients fit 64 bits, `+`, `-` and `*` are loops
+//! over integers that cannot overflow.
 
 use super::{Arithmetic, Operand};
 use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array};

@@ -31,7 +31,8 @@ pub fn between_times(later: i64, earlier: i64) -> IntervalMonthDayNano {
     IntervalMonthDayNano::new(0, 0, (later - earlier) * 1000)
 }
 
-/// Shifts a timestamp by months (clamped to the month's last day), then days, then time. Infinities are unchanged.
+/// Shifts a timestamp by months (clamped to the month's last day), then days, then time. Infinities
+/// are unchanged.
 pub fn move_moment(time: i64, by: IntervalMonthDayNano, forward: bool) -> Result<i64, ArrowError> {
     if matches!(time, i64::MIN | i64::MAX) {
         return Ok(time);
@@ -65,7 +66,8 @@ fn rounded(value: f64) -> f64 {
     (value * 1e6).round_ties_even() / 1e6
 }
 
-/// Multiplies an interval. Fractional months carry into days at 30 each, and fractional days into time at 24 hours each.
+/// Multiplies an interval. Fractional months carry into days at 30 each, and fractional days into
+/// time at 24 hours each.
 pub fn scale(value: IntervalMonthDayNano, factor: f64) -> Result<IntervalMonthDayNano, ArrowError> {
     scaled(value, |field| field * factor)
 }

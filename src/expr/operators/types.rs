@@ -72,7 +72,8 @@ pub fn comparison_type(left: &DataType, right: &DataType) -> Option<DataType> {
     )
 }
 
-/// The type that holds the values of both with their scales, as UNION, CASE and their like choose it. `None`: Postgres has none.
+/// The type that holds the values of both with their scales, as UNION, CASE and their like choose
+/// it. `None`: Postgres has none.
 pub fn common_type(left: &DataType, right: &DataType) -> Option<DataType> {
     use DataType as T;
     if left == right {

@@ -1,4 +1,5 @@
-//! Compares a date with a constant date instead of a timestamp, as in `day < date '2024-01-01' + interval '1 month'`.
+//! Compares a date with a constant date instead of a timestamp, as in `day < date '2024-01-01' +
+//! interval '1 month'`.
 //!
 //! No row is converted then, and keys and zone maps can use the bound.
 

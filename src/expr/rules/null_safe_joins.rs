@@ -1,4 +1,5 @@
-//! Keeps `=` and IS NOT DISTINCT FROM apart. A join has one rule for NULL keys, and DataFusion applies it to any key that it moves there.
+//! Keeps `=` and IS NOT DISTINCT FROM apart. A join has one rule for NULL keys, and DataFusion
+//! applies it to any key that it moves there.
 
 use crate::walk::WalkPlan;
 use datafusion::common::tree_node::{Transformed, TreeNode};
@@ -7,7 +8,8 @@ use datafusion::logical_expr::utils::conjunction;
 use datafusion::logical_expr::{LogicalPlan, Projection};
 use std::sync::Arc;
 
-/// Surrounds each null-safe inner join with projections, so that it is not merged with the joins and filters next to it.
+/// Surrounds each null-safe inner join with projections, so that it is not merged with the joins
+/// and filters next to it.
 pub(super) fn fenced(plan: LogicalPlan) -> Result<LogicalPlan> {
     let fence = |node: LogicalPlan| {
         let schema = node.schema().clone();

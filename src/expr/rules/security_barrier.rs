@@ -1,4 +1,5 @@
-//! Views with `security_barrier`: a reader's condition is evaluated only on the rows that the view returns, unless it is leakproof.
+//! Views with `security_barrier`: a reader's condition is evaluated only on the rows that the view
+//! returns, unless it is leakproof.
 //!
 //! A condition that can fail would otherwise show the values of hidden rows in its error message.
 
@@ -16,7 +17,8 @@ pub(super) fn is_filtered(plan: &LogicalPlan) -> bool {
         || is_filtered(&filter.input)
 }
 
-/// Gives the leakproof conditions of such filters to `push`, and keeps the others above the barrier.
+/// Gives the leakproof conditions of such filters to `push`, and keeps the others above the
+/// barrier.
 pub(super) fn push_leakproof(
     plan: LogicalPlan,
     push: impl FnOnce(LogicalPlan) -> Result<Transformed<LogicalPlan>>,
@@ -60,7 +62,8 @@ fn is_leakproof(condition: &Expr, input: &LogicalPlan) -> bool {
     }
 }
 
-/// Whether a column is stored rather than computed. A pushed condition would evaluate a computed one on hidden rows.
+/// Whether a column is stored rather than computed. A pushed condition would evaluate a computed
+/// one on hidden rows.
 fn is_stored(column: &Column, plan: &LogicalPlan) -> bool {
     let Some(at) = plan.schema().maybe_index_of_column(column) else { return false };
     match plan {

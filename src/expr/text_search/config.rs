@@ -1,6 +1,7 @@
 //! Text search configurations, which turn tokens into lexemes.
 //!
-//! A view computes a row's lexemes again to retract it, so they must never change: the stemmers' version is pinned.
+//! A view computes a row's lexemes again to retract it, so they must never change: the stemmers'
+//! version is pinned.
 
 use super::tokens::{TextToken, TextTokens, TokenKind};
 use eddyline_types::text_search::{LexemeMap, LexemePosition, MAX_LEXEME_BYTES, MAX_POSITIONS};

@@ -1,4 +1,5 @@
-//! `ts_headline`: excerpts of a text, with the words of a query marked. It chooses the excerpts that PostgreSQL 15 does.
+//! `ts_headline`: excerpts of a text, with the words of a query marked. It chooses the excerpts
+//! that PostgreSQL 15 does.
 
 use super::config::{TextSearchConfig, is_indexed};
 use super::matching::QueryMatcher;
@@ -239,7 +240,8 @@ impl ExcerptChooser<'_> {
         best.map(|(range, _)| range)
     }
 
-    /// Cuts a cover into fragments that begin and end with hits. Each has its numbers of hits and of words.
+    /// Cuts a cover into fragments that begin and end with hits. Each has its numbers of hits and
+    /// of words.
     fn split(&self, cover: &Range<usize>, fragments: &mut Vec<(Range<usize>, usize, usize)>) {
         let mut start = cover.start;
         while start < cover.end {

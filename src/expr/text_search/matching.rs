@@ -1,8 +1,10 @@
-//! Decides whether a query matches. Below a phrase operator, every subquery stands for the set of positions at which it ends.
+//! Decides whether a query matches. Below a phrase operator, every subquery stands for the set of
+//! positions at which it ends.
 
 use eddyline_types::text_search::{QueryItem, QueryOperand, TsQuery, TsVector};
 
-/// The positions at which a subquery ends. Outside a phrase they are not needed, and a match is the set of all positions.
+/// The positions at which a subquery ends. Outside a phrase they are not needed, and a match is the
+/// set of all positions.
 #[derive(Default)]
 pub(super) struct PositionSet {
     /// Ascending.

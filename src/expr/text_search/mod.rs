@@ -1,7 +1,7 @@
 //! Full-text search as PostgreSQL does it. `tests/text_search` compares the two.
 //!
-//! Reading order: `tokens` splits a text, `config` makes lexemes of the tokens, `queries` parses what users type, `matching` is `@@`,
-//! and `rank` and `headline` present the matches.
+//! Reading order: `tokens` splits a text, `config` makes lexemes of the tokens, `queries` parses
+//! what users type, `matching` is `@@`, and `rank` and `headline` present the matches.
 
 mod config;
 mod headline;

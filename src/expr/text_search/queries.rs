@@ -7,7 +7,8 @@ use eddyline_types::text_search::{QueryBuilder, QueryItem, QueryOperand, TsQuery
 
 const OPERATORS: &str = "!&|()<";
 
-/// Adds one subtree: the lexemes of a text, with the flags of `template`. Stop words count only between them.
+/// Adds one subtree: the lexemes of a text, with the flags of `template`. Stop words count only
+/// between them.
 fn push_words(
     config: &TextSearchConfig,
     text: &str,

@@ -1,4 +1,5 @@
-//! `ts_rank` and `ts_rank_cd`. Each step has the precision that PostgreSQL gives it, so that ranks and their ties are equal.
+//! `ts_rank` and `ts_rank_cd`. Each step has the precision that PostgreSQL gives it, so that ranks
+//! and their ties are equal.
 
 use super::matching::QueryMatcher;
 use eddyline_env::watchdog;
@@ -67,7 +68,8 @@ fn closeness(distance: u16) -> f32 {
     }
 }
 
-/// Each pair of different lexemes counts by how close they are, and the pairs combine as independent probabilities.
+/// Each pair of different lexemes counts by how close they are, and the pairs combine as
+/// independent probabilities.
 fn proximity(document: TsVector<'_>, operands: &[&QueryOperand], weights: &[f32; 4]) -> f32 {
     let mut total = None;
     // Of a prefix, only the last lexeme pairs with later operands.
@@ -140,7 +142,8 @@ struct OperandOccurrence<'a> {
     item: usize,
 }
 
-/// `ts_rank_cd`, after Clarke, Cormack and Tudhope: each shortest stretch that matches counts by its weights, and less for other words in it.
+/// `ts_rank_cd`, after Clarke, Cormack and Tudhope: each shortest stretch that matches counts by
+/// its weights, and less for other words in it.
 pub fn cover_density_rank(
     weights: &[f32; 4],
     document: TsVector<'_>,

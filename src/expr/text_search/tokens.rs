@@ -1,6 +1,8 @@
-//! Splits a text into words, numbers, addresses, paths and markup, as PostgreSQL's default text search parser does.
+//! Splits a text into words, numbers, addresses, paths and markup, as PostgreSQL's default text
+//! search parser does.
 //!
-//! Each kind of token has a function that returns where it would end. The first kind that fits is taken.
+//! Each kind of token has a function that returns where it would end. The first kind that fits is
+//! taken.
 
 use regex::Regex;
 use std::collections::VecDeque;
@@ -160,7 +162,8 @@ impl TokenScanner<'_> {
         })
     }
 
-    /// A host, a URL or an email address whose first label has begun. A host ends in a label of two or more letters.
+    /// A host, a URL or an email address whose first label has begun. A host ends in a label of two
+    /// or more letters.
     fn host(&self, mut at: usize) -> Option<TokenEnd> {
         let is_label = |next: char| next.is_ascii_alphanumeric();
         let mut found = None;

@@ -8,8 +8,8 @@ use crate::logical::LogicalAnnotation;
 const STRUCT_DEPTH: usize = 3;
 
 impl AvroSchema {
-    /// Names and SQL types. The rows of change events get the types of their source table. Others get the widest type that the schema can
-    /// evolve to: `int` may become `long`.
+    /// Names and SQL types. The rows of change events get the types of their source table. Others
+    /// get the widest type that the schema can evolve to: `int` may become `long`.
     pub fn columns(&self) -> Vec<(String, String)> {
         let fields = |of: &AvroType| {
             of.records().flat_map(|at| &self.records[at].fields).collect::<Vec<_>>()

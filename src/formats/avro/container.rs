@@ -1,4 +1,5 @@
-//! Avro's object container files: a header with the schema, then blocks of records, each followed by the file's marker.
+//! Avro's object container files: a header with the schema, then blocks of records, each followed
+//! by the file's marker.
 
 use super::read::{bytes, cut, integer, malformed, take};
 use super::{AvroReader, AvroSchema};

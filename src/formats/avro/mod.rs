@@ -1,6 +1,7 @@
 //! Avro.
 //!
-//! Reading order: `schema`, `read` (the binary encoding to rows), [`container`] (files), `columns` (a schema's SQL types), `write`, [`physical`].
+//! Reading order: `schema`, `read` (the binary encoding to rows), [`container`] (files), `columns`
+//! (a schema's SQL types), `write`, [`physical`].
 
 mod columns;
 pub mod container;

@@ -1,4 +1,5 @@
-//! Decodes Avro's binary encoding into rows. Fields match columns by name, so no reader schema is needed; other fields are skipped.
+//! Decodes Avro's binary encoding into rows. Fields match columns by name, so no reader schema is
+//! needed; other fields are skipped.
 
 use super::AvroSchema;
 use super::schema::{AvroKind, AvroType, MAX_DEPTH};
@@ -8,7 +9,8 @@ use crate::logical::LogicalAnnotation;
 use eddyline_types::{Error, Result, SqlState};
 use std::borrow::Cow;
 
-/// Values allowed per record beyond four per byte. Some types have zero size, so their count must be bounded.
+/// Values allowed per record beyond four per byte. Some types have zero size, so their count must
+/// be bounded.
 const FREE_VALUES: usize = 100_000;
 
 /// A writer schema and the mapping of its fields to columns.

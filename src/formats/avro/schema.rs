@@ -1,6 +1,7 @@
 //! Avro schemas.
 //!
-//! The parser is our own because libraries drop the attributes that identify Debezium's time and decimal types.
+//! The parser is our own because libraries drop the attributes that identify Debezium's time and
+//! decimal types.
 
 use crate::SchemaSource;
 use crate::logical::LogicalAnnotation;

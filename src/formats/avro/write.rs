@@ -92,7 +92,8 @@ fn rescaled(count: i64, from: TickUnit, to: TickUnit) -> Option<i64> {
 }
 
 impl AvroSchema {
-    /// Checks that records of the schema, or the rows of its change events, have a field for each of these columns and need no others.
+    /// Checks that records of the schema, or the rows of its change events, have a field for each
+    /// of these columns and need no others.
     pub fn check_fields(&self, columns: &[&str], is_event: bool) -> Result<()> {
         let fields = |of: &AvroType| {
             of.records().take(1).flat_map(|at| &self.records[at].fields).collect::<Vec<_>>()
@@ -118,17 +119,18 @@ impl AvroSchema {
                 && !is_optional(&field.of)
                 && match_name(columns, &field.name).is_none()
         });
-        let problem = match (
-            columns.iter().find(|column| match_name(&names, column).is_none()),
-            unfilled,
-        ) {
-            (Some(column), _) => format!("the Avro schema has no field for column \"{column}\""),
-            (None, Some(field)) => format!(
-                "field \"{}\" of the Avro schema has no default, and the sink has no such column",
-                field.name
-            ),
-            (None, None) => return Ok(()),
-        };
+        let problem =
+            match (columns.iter().find(|column| match_name(&names, column).is_none()), unfilled) {
+                (Some(column), _) => {
+                    format!("the Avro schema has no field for column \"{column}\"")
+                }
+                (None, Some(field)) => format!(
+                    "field \"{}\" of the Avro schema has no default, and the sink has no such \
+                     column",
+                    field.name
+                ),
+                (None, None) => return Ok(()),
+            };
         Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, problem))
     }
 
@@ -151,7 +153,10 @@ impl AvroSchema {
     ) -> Result<()> {
         match (&of.kind, datum) {
             _ if depth > MAX_DEPTH => {
-                return Err(Error::user(SqlState::LIMIT_EXCEEDED, "the value is nested too deeply"));
+                return Err(Error::user(
+                    SqlState::LIMIT_EXCEEDED,
+                    "the value is nested too deeply",
+                ));
             }
             (AvroKind::Union(branches), _) => return self.branch(branches, datum, depth, out),
             (AvroKind::Null, Datum::Null) => {}

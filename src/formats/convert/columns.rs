@@ -1,7 +1,7 @@
 //! Builds a batch from decoded rows.
 //!
-//! Invariant between rows: every column holds exactly [`RowBatchBuilder::rows`] values. All that a decoder knows of one row is in its [`RowBuilder`], so
-//! nothing can leak into the next one.
+//! Invariant between rows: every column holds exactly [`RowBatchBuilder::rows`] values. All that a
+//! decoder knows of one row is in its [`RowBuilder`], so nothing can leak into the next one.
 
 use super::fields::is_same_folded;
 use super::missing::{ColumnUse, FieldSample};
@@ -256,7 +256,8 @@ impl<'a> RowBuilder<'a> {
         !self.only_key || self.slots[at].is_key && !self.has(at)
     }
 
-    /// Finds a column by name, and says whether the case matches. Fields usually follow column order, so `hint` is tried first.
+    /// Finds a column by name, and says whether the case matches. Fields usually follow column
+    /// order, so `hint` is tried first.
     #[inline]
     pub(crate) fn find(&self, name: &str, hint: usize) -> Option<(usize, bool)> {
         if self.names.get(hint).is_some_and(|known| known.as_deref() == Some(name)) {

@@ -54,7 +54,8 @@ pub enum Datum<'a> {
     Date(i64),
     /// Since midnight.
     Time(i64, TickUnit),
-    /// Since 1970-01-01; `true`: in UTC, not in local time. The extremes of `i64` are the infinities.
+    /// Since 1970-01-01; `true`: in UTC, not in local time. The extremes of `i64` are the
+    /// infinities.
     Timestamp(i64, TickUnit, bool),
     /// Elapsed time. If `true`, each 24 hours convert back to a day of the original interval.
     Duration(i64, TickUnit, bool),
@@ -77,7 +78,8 @@ pub enum TickUnit {
 }
 
 impl TickUnit {
-    /// Numbers of up to 11 digits are seconds, of up to 14 milliseconds, of up to 17 microseconds: right for all times after March 1973.
+    /// Numbers of up to 11 digits are seconds, of up to 14 milliseconds, of up to 17 microseconds:
+    /// right for all times after March 1973.
     pub fn of_size(value: i64) -> TickUnit {
         match value.unsigned_abs() {
             0..100_000_000_000 => TickUnit::Seconds,

@@ -1,6 +1,8 @@
-//! Fast paths for common text formats. `None` means "fall back to the input function", never "invalid".
+//! Fast paths for common text formats. `None` means "fall back to the input function", never
+//! "invalid".
 //!
-//! Invariant, checked by a property test: where a shortcut gives a value, the input function of INSERT gives the same one.
+//! Invariant, checked by a property test: where a shortcut gives a value, the input function of
+//! INSERT gives the same one.
 
 use super::MICROS_PER_DAY;
 use eddyline_types::time_parse::days_from_civil;
@@ -54,7 +56,8 @@ pub(super) fn date(text: &[u8]) -> Option<i32> {
         .map(|days| days as i32)
 }
 
-/// `2024-01-31T10:00:00.5+02:00`, with up to six decimals. The offset counts only if the type has a time zone.
+/// `2024-01-31T10:00:00.5+02:00`, with up to six decimals. The offset counts only if the type has a
+/// time zone.
 #[inline]
 pub(super) fn timestamp(text: &[u8], has_zone: bool) -> Option<i64> {
     let (day, [b'T' | b' ', h1, h2, b':', m1, m2, b':', s1, s2, rest @ ..]) =

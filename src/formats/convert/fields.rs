@@ -1,4 +1,5 @@
-//! Which field of a record fills which column: by the exact name, then without regard to case and punctuation, then by a path such as `place.city`.
+//! Which field of a record fills which column: by the exact name, then without regard to case and
+//! punctuation, then by a path such as `place.city`.
 
 /// The position of a name among others: exactly first, then without regard to case.
 pub fn match_name<S: AsRef<str>>(names: &[S], wanted: &str) -> Option<usize> {
@@ -23,7 +24,8 @@ pub(super) fn is_same_folded(a: &str, b: &str) -> bool {
     a.eq_ignore_ascii_case(b) || !a.is_ascii() && a.to_lowercase() == b.to_lowercase()
 }
 
-/// The field that a path starts with, and the rest of the path. A name may contain dots itself, so the longest one wins.
+/// The field that a path starts with, and the rest of the path. A name may contain dots itself, so
+/// the longest one wins.
 pub(super) fn locate(path: &str, find: impl Fn(&str) -> Option<usize>) -> Option<(usize, &str)> {
     let splits = path
         .rmatch_indices('.')
@@ -46,7 +48,8 @@ pub struct FieldUse {
 pub struct FieldMapping(pub Vec<Vec<FieldUse>>);
 
 impl FieldMapping {
-    /// `columns` has no name for those that records do not fill. `aliases` are other names of fields.
+    /// `columns` has no name for those that records do not fill. `aliases` are other names of
+    /// fields.
     pub fn new<S: AsRef<str>>(
         fields: &[S],
         aliases: &[(usize, &str)],

@@ -16,7 +16,8 @@ use std::borrow::Cow;
 
 /// The key of a field's metadata that names its extension type.
 pub const EXTENSION: &str = "ARROW:extension:name";
-/// Extension types that change how values are read. The last one is Parquet's INTERVAL, as 12 bytes.
+/// Extension types that change how values are read. The last one is Parquet's INTERVAL, as 12
+/// bytes.
 pub const EXTENSIONS: [&str; 3] = ["arrow.uuid", "arrow.json", "parquet.interval"];
 
 /// The producer of an array, which determines how binary types are read.
@@ -301,7 +302,8 @@ fn fits(array: &dyn Array, field: &Field, column: &ColumnDef) -> bool {
     }
 }
 
-/// Timestamps in microseconds, if the column has those and all are in range. Other arrays stay as they are.
+/// Timestamps in microseconds, if the column has those and all are in range. Other arrays stay as
+/// they are.
 fn with_column_unit(array: &ArrayRef, column: &ColumnDef) -> ArrayRef {
     let converted = || {
         let (DataType::Timestamp(unit, _), DataType::Timestamp(TimeUnit::Microsecond, _)) =
@@ -345,7 +347,8 @@ impl BatchConverter {
         }
     }
 
-    /// Returns the converted rows, and the positions and errors of rejected rows. `schema` is the batch's, with its extension types.
+    /// Returns the converted rows, and the positions and errors of rejected rows. `schema` is the
+    /// batch's, with its extension types.
     pub fn convert(
         &mut self,
         schema: &Schema,

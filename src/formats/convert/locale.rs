@@ -78,7 +78,8 @@ impl TextLocale {
 }
 
 impl DatumColumn {
-    /// Whether its values are dates, times, numbers or booleans, none of which is written as blank text.
+    /// Whether its values are dates, times, numbers or booleans, none of which is written as blank
+    /// text.
     pub(crate) fn rejects_blanks(&self) -> bool {
         self.data_type.is_number()
             || self.data_type.is_temporal()
@@ -111,7 +112,10 @@ impl DatumColumn {
         if has_dates(&self.data_type)
             && day_and_month(text.as_bytes()).is_some_and(|(first, second)| first.max(second) > 12)
         {
-            error.with_hint("Check the option date_order: dates such as 01/02/2024 may have been read with day and month swapped.")
+            error.with_hint(
+                "Check the option date_order: dates such as 01/02/2024 may have been read with \
+                 day and month swapped.",
+            )
         } else if self.data_type.is_number() && style() > Some(0) {
             error.with_hint("Set the option decimal_separator or thousands_separator.")
         } else {

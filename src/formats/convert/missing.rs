@@ -1,7 +1,9 @@
-//! Columns that no field of a source's records fills, such as `user_id` when the records have `userId`.
+//! Columns that no field of a source's records fills, such as `user_id` when the records have
+//! `userId`.
 //!
-//! A record may leave any field out, so absence alone proves little. A column is reported at once if the records have a field with a
-//! similar name, or fill no column at all. Otherwise it is reported after many records without it. Each column is reported once.
+//! A record may leave any field out, so absence alone proves little. A column is reported at once
+//! if the records have a field with a similar name, or fill no column at all. Otherwise it is
+//! reported after many records without it. Each column is reported once.
 
 use super::RowBatchBuilder;
 use eddyline_protocol::ErrorRecord;
@@ -71,7 +73,8 @@ fn folded(name: &str) -> Vec<char> {
     name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 
-/// Whether one inserted, removed, replaced or swapped letter makes the names equal. Short and numbered names differ that way on purpose.
+/// Whether one inserted, removed, replaced or swapped letter makes the names equal. Short and
+/// numbered names differ that way on purpose.
 fn is_typo(a: &[char], b: &[char]) -> bool {
     let start = a.iter().zip(b).take_while(|(a, b)| a == b).count();
     let end =
@@ -86,7 +89,8 @@ fn is_typo(a: &[char], b: &[char]) -> bool {
 }
 
 impl MissingColumns {
-    /// Processes the records decoded since the last call and returns new warnings. `position` gives their source position.
+    /// Processes the records decoded since the last call and returns new warnings. `position` gives
+    /// their source position.
     pub fn observe(
         &mut self,
         columns: &mut RowBatchBuilder,

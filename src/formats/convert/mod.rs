@@ -1,11 +1,12 @@
 //! Converts external values to SQL values, for every ingestion path.
 //!
-//! Text goes through the input functions of INSERT. Lengths, precisions, enum labels, NOT NULL and defaults apply. A row is appended whole
-//! or not at all.
+//! Text goes through the input functions of INSERT. Lengths, precisions, enum labels, NOT NULL and
+//! defaults apply. A row is appended whole or not at all.
 //!
-//! Reading order: `datum` (outside values), `column` (the rules), `nested` (arrays, maps and structs), `document` (values as JSON),
-//! `columns` (rows), `fields` (which field fills which column), `missing` (columns that none fills),
-//! [`locale`] (regional dates and numbers), [`from_arrow`], `values` (buffers), `fast` (shortcuts for common text).
+//! Reading order: `datum` (outside values), `column` (the rules), `nested` (arrays, maps and
+//! structs), `document` (values as JSON), `columns` (rows), `fields` (which field fills which
+//! column), `missing` (columns that none fills), [`locale`] (regional dates and numbers),
+//! [`from_arrow`], `values` (buffers), `fast` (shortcuts for common text).
 
 mod column;
 mod columns;

@@ -1,4 +1,5 @@
-//! Nested values into arrays, maps, structs and vectors. Their members follow the rules of `column`.
+//! Nested values into arrays, maps, structs and vectors. Their members follow the rules of
+//! `column`.
 
 use super::from_arrow::{self, ArrayOrigin};
 use super::values::{ValueBuffer, end};

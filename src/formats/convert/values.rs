@@ -1,4 +1,5 @@
-//! The typed buffers of a column. Unlike Arrow's builders they can be truncated, and they become arrays without a copy.
+//! The typed buffers of a column. Unlike Arrow's builders they can be truncated, and they become
+//! arrays without a copy.
 
 use super::DatumColumn;
 use arrow::array::{

@@ -157,7 +157,10 @@ impl HeaderSearch<'_> {
         };
         match DELIMITERS.into_iter().find(|other| !self.attempt(at, *other).0.mapping.is_empty()) {
             Some(other) => error.with_hint(delimiter_hint(other)),
-            None => error.with_hint("After ENCODE CSV, write header = 'false' if the file has no header, or set delimiter or skip_lines."),
+            None => error.with_hint(
+                "After ENCODE CSV, write header = 'false' if the file has no header, or set \
+                 delimiter or skip_lines.",
+            ),
         }
     }
 }

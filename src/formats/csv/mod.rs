@@ -1,9 +1,11 @@
 //! CSV: finds records and fields, and decodes rows.
 //!
-//! A quote opens a quoted field only as a field's first character; inside, a doubled quote is one quote and line breaks are
-//! data. After a malformed record reading goes on at the next line, so one stray quote costs at most its own line.
+//! A quote opens a quoted field only as a field's first character; inside, a doubled quote is one
+//! quote and line breaks are data. After a malformed record reading goes on at the next line, so
+//! one stray quote costs at most its own line.
 //!
-//! Reading order: this file, `header` (how a file starts), `sample` (files with unknown columns), `write`.
+//! Reading order: this file, `header` (how a file starts), `sample` (files with unknown columns),
+//! `write`.
 
 mod header;
 mod sample;
@@ -85,7 +87,8 @@ pub struct CsvDecoder {
 }
 
 impl CsvDecoder {
-    /// A decoder that takes the fields in the order of the named columns, until a header says otherwise.
+    /// A decoder that takes the fields in the order of the named columns, until a header says
+    /// otherwise.
     pub fn new(format: CsvFormat, columns: &[Option<String>]) -> Self {
         let mapping: Vec<(usize, usize)> =
             (0..columns.len()).filter(|at| columns[*at].is_some()).zip(0..).collect();
@@ -109,7 +112,8 @@ impl CsvDecoder {
         self.format.newline
     }
 
-    /// Finds the record at the start of `text`. `last`: nothing follows, so the text's end is the record's end.
+    /// Finds the record at the start of `text`. `last`: nothing follows, so the text's end is the
+    /// record's end.
     pub fn split(&mut self, text: &[u8], last: bool) -> CsvSplit {
         let CsvFormat { delimiter, quote, newline, skips_initial_space, .. } = self.format;
         self.fields.clear();
@@ -165,7 +169,8 @@ impl CsvDecoder {
                     return CsvSplit::Record { len: i + 1, lines: lines + 1 };
                 }
                 Some(_) => {
-                    // Text after a closing quote: the record's end is uncertain, so only its first line is skipped.
+                    // Text after a closing quote: the record's end is uncertain, so only its first
+                    // line is skipped.
                     return if last || text.contains(&newline) {
                         malformed(text, newline, "text after a closing quote")
                     } else {
@@ -321,7 +326,8 @@ fn delimiter_hint(delimiter: u8) -> String {
     )
 }
 
-/// Hands over the fields of each record of a text: commas, double quotes, an empty unquoted field is `None`. Blank lines are left out.
+/// Hands over the fields of each record of a text: commas, double quotes, an empty unquoted field
+/// is `None`. Blank lines are left out.
 pub fn each_record<E: From<Error>>(
     text: &str,
     mut take: impl FnMut(Vec<Option<String>>) -> Result<(), E>,
@@ -361,8 +367,9 @@ pub fn each_record<E: From<Error>>(
     Ok(())
 }
 
-/// Finds the closing quote of the field whose opening quote is at `start`, and whether doubled quotes are inside; counts line breaks.
-/// A quote at the text's very end counts as closing: the caller waits for more text there unless it is the last.
+/// Finds the closing quote of the field whose opening quote is at `start`, and whether doubled
+/// quotes are inside; counts line breaks. A quote at the text's very end counts as closing: the
+/// caller waits for more text there unless it is the last.
 fn quoted_end(
     text: &[u8],
     start: usize,

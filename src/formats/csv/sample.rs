@@ -59,7 +59,8 @@ fn records(
     })
 }
 
-/// The most frequent number of fields, with its frequency first. Titles above the records do not count.
+/// The most frequent number of fields, with its frequency first. Titles above the records do not
+/// count.
 fn usual_width(records: impl Iterator<Item = Vec<String>>) -> (usize, usize) {
     let widths: Vec<usize> = records.take(SNIFFED_RECORDS).map(|record| record.len()).collect();
     let titles = widths

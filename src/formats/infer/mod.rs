@@ -1,6 +1,7 @@
 //! Infers columns, and the options to read them with, from samples of files and messages.
 //!
-//! A column gets a type only if all its sampled values have it. What has two readings, such as `01/02/2024` or `1,234`, is an error.
+//! A column gets a type only if all its sampled values have it. What has two readings, such as
+//! `01/02/2024` or `1,234`, is an error.
 
 mod arrow_types;
 mod profile;
@@ -88,7 +89,8 @@ impl SchemaSampler {
         SchemaSampler { stated, styles, ..SchemaSampler::default() }
     }
 
-    /// The positions of a record's fields. Those whose normalized names would collide keep their own.
+    /// The positions of a record's fields. Those whose normalized names would collide keep their
+    /// own.
     pub(crate) fn fields_of_header(
         &mut self,
         header: &[String],
@@ -121,9 +123,11 @@ impl SchemaSampler {
 
     /// Adds a JSON file, or its start unless `is_whole`.
     pub fn add_json_file(&mut self, mut text: &[u8], is_whole: bool) -> Result<()> {
-        self.notes.extend(
-            (!is_whole).then(|| "only the start of a large file is sampled; a field that first appears later is not read".to_owned()),
-        );
+        self.notes.extend((!is_whole).then(|| {
+            "only the start of a large file is sampled; a field that first appears later is not \
+             read"
+                .to_owned()
+        }));
         loop {
             text = &text[separators(text)..];
             // An unclosed brace costs only its line.
@@ -139,7 +143,8 @@ impl SchemaSampler {
         }
     }
 
-    /// Adds a JSON object, or the new row of a Debezium event. A malformed one is left to the reader.
+    /// Adds a JSON object, or the new row of a Debezium event. A malformed one is left to the
+    /// reader.
     pub fn add_json(&mut self, text: &[u8], is_event: bool) -> Result<()> {
         let members = self.json.open(text, &[]).and_then(|record| match record {
             Some(mut event) if is_event => crate::debezium::json_event(&mut self.json, &mut event)?
@@ -189,7 +194,8 @@ impl SchemaSampler {
         }
     }
 
-    /// The position of the style under which most columns are numbers. One that would spoil a column of the preferred style is out.
+    /// The position of the style under which most columns are numbers. One that would spoil a
+    /// column of the preferred style is out.
     fn number_style(&self) -> Result<usize> {
         let types =
             |style: usize| Vec::from_iter(self.fields.iter().map(|field| field.number_type(style)));

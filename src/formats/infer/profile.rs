@@ -28,7 +28,8 @@ pub(crate) struct FieldProfile {
     declared: Option<String>,
     /// By SQL type: the number of values, and the first one.
     kinds: BTreeMap<&'static str, (u64, String)>,
-    /// A bit for each number style under which some number is invalid, and under which some number is no `bigint`.
+    /// A bit for each number style under which some number is invalid, and under which some number
+    /// is no `bigint`.
     invalid_styles: u8,
     wide_styles: u8,
     /// The last number that ruled a style out.
@@ -37,7 +38,8 @@ pub(crate) struct FieldProfile {
     quoted_numbers: u64,
 }
 
-/// Zip codes and phone numbers would lose their zeros and their plus sign, and `12E4` is more often a code than a number.
+/// Zip codes and phone numbers would lose their zeros and their plus sign, and `12E4` is more often
+/// a code than a number.
 fn is_code(text: &str) -> bool {
     let is_phone =
         text.strip_prefix('+').is_some_and(|rest| rest.len() > 7 && !rest.contains(['.', ',']));

@@ -1,10 +1,11 @@
 //! JSON objects as rows.
 //!
-//! The parser is strict (RFC 8259) and keeps slices of the text instead of building values. Keys match exactly first, then without regard
-//! to case. Unknown keys are ignored, and of duplicate keys the last one counts, as in `jsonb`.
+//! The parser is strict (RFC 8259) and keeps slices of the text instead of building values. Keys
+//! match exactly first, then without regard to case. Unknown keys are ignored, and of duplicate
+//! keys the last one counts, as in `jsonb`.
 //!
-//! Reading order: this file, `connect` (Kafka Connect's schemas), `untyped` (values without a schema), [`split`] (records of a file),
-//! `schema` (JSON Schema).
+//! Reading order: this file, `connect` (Kafka Connect's schemas), `untyped` (values without a
+//! schema), [`split`] (records of a file), `schema` (JSON Schema).
 
 mod connect;
 mod schema;
@@ -53,9 +54,11 @@ impl JsonReader {
         &mut self.options.locale
     }
 
-    /// A message without its byte order mark and Kafka Connect's envelope. `None`: the envelope holds a tombstone.
+    /// A message without its byte order mark and Kafka Connect's envelope. `None`: the envelope
+    /// holds a tombstone.
     ///
-    /// `names` are the columns. If they ask for nothing but `schema` and `payload`, the envelope itself is the row.
+    /// `names` are the columns. If they ask for nothing but `schema` and `payload`, the envelope
+    /// itself is the row.
     #[inline]
     pub fn open<'a>(
         &mut self,
@@ -359,7 +362,8 @@ pub fn elements(text: &str) -> Result<Vec<&str>> {
     scanner.end().map(|()| elements)
 }
 
-/// The values of some fields of an object, as they are written; those that are null or missing are `None`.
+/// The values of some fields of an object, as they are written; those that are null or missing are
+/// `None`.
 pub fn raw_fields<'a, const N: usize>(
     text: &'a str,
     names: [&str; N],

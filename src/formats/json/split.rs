@@ -1,4 +1,5 @@
-//! Where the records of a JSON file end: at each line, or at each object of an array or of an indented file.
+//! Where the records of a JSON file end: at each line, or at each object of an array or of an
+//! indented file.
 
 /// How a file holds its records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,9 +39,11 @@ pub fn separators(text: &[u8]) -> usize {
         .count()
 }
 
-/// The length of the value at the start of a text, found by its brackets. `None`: it does not end there.
+/// The length of the value at the start of a text, found by its brackets. `None`: it does not end
+/// there.
 ///
-/// The value may be malformed. A line break inside a string ends it, so that one missing quote does not cost the rest of the file.
+/// The value may be malformed. A line break inside a string ends it, so that one missing quote does
+/// not cost the rest of the file.
 pub fn value_end(text: &[u8]) -> Option<usize> {
     let (mut depth, mut in_string, mut at) = (0usize, false, 0);
     while let Some(byte) = text.get(at) {

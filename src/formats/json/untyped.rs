@@ -1,6 +1,8 @@
-//! JSON values without a schema, from a producer that encodes decimals, bytes and times in its own way.
+//! JSON values without a schema, from a producer that encodes decimals, bytes and times in its own
+//! way.
 //!
-//! The column's type stands in for the schema. Where that leaves two readings, the value is rejected, and the error names the option to set.
+//! The column's type stands in for the schema. Where that leaves two readings, the value is
+//! rejected, and the error names the option to set.
 
 use super::connect::not_base64;
 use crate::binary::{base64, hexadecimal};
@@ -115,7 +117,9 @@ impl JsonOptions {
                     .unwrap_or(datum));
             }
             (Datum::Quoted(text), DataType::Binary) => {
-                return Ok(self.bytes(text, is_debezium)?.map_or(datum, |b| Datum::Bytes(b.into())));
+                return Ok(self
+                    .bytes(text, is_debezium)?
+                    .map_or(datum, |b| Datum::Bytes(b.into())));
             }
             (Datum::Json(text), _)
                 if text.starts_with('[') && (is_debezium || *self != JsonOptions::default()) =>
@@ -188,8 +192,8 @@ impl JsonOptions {
     }
 }
 
-/// The unit for a column declared with more than three fractional digits. Debezium sends milliseconds if the upstream column has up to
-/// three, else microseconds.
+/// The unit for a column declared with more than three fractional digits. Debezium sends
+/// milliseconds if the upstream column has up to three, else microseconds.
 fn timestamp_unit(count: i64, producer: JsonProducer) -> Result<TickUnit> {
     match (producer, RECENT_MILLIS.contains(&count)) {
         (JsonProducer::Postgres, true) => {
@@ -198,7 +202,8 @@ fn timestamp_unit(count: i64, producer: JsonProducer) -> Result<TickUnit> {
                 format!("{count} can be milliseconds or microseconds since 1970"),
             );
             Err(error.with_hint(
-                "Declare the column with the source's precision, such as TIMESTAMP(3), or add timestamp.unit after ENCODE JSON.",
+                "Declare the column with the source's precision, such as TIMESTAMP(3), or add \
+                 timestamp.unit after ENCODE JSON.",
             ))
         }
         (JsonProducer::Debezium, true) => Ok(TickUnit::Millis),

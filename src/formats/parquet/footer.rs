@@ -50,7 +50,8 @@ pub fn reader_metadata(footer: &ParquetMetaData) -> Result<(ArrowReaderMetadata,
     Ok((if is_same { found } else { ArrowReaderMetadata::try_new(mended, options)? }, schema))
 }
 
-/// A dictionary page cannot be at offset 0, where the magic number is. Some writers mean "none" by it.
+/// A dictionary page cannot be at offset 0, where the magic number is. Some writers mean "none" by
+/// it.
 fn without_false_dictionaries(group: &RowGroupMetaData) -> Result<RowGroupMetaData> {
     let chunks = group.columns().iter().map(|chunk| {
         let offset = chunk.dictionary_page_offset().filter(|offset| *offset > 0);
@@ -75,7 +76,8 @@ fn with_raw_intervals(of: &TypePtr) -> Result<TypePtr> {
     })
 }
 
-/// Retypes a field from its leaf columns. INT96 is read as microseconds: nanoseconds overflow outside the years 1677 to 2262.
+/// Retypes a field from its leaf columns. INT96 is read as microseconds: nanoseconds overflow
+/// outside the years 1677 to 2262.
 fn retyped(field: &FieldRef, leaves: &mut std::slice::Iter<'_, ColumnDescPtr>) -> FieldRef {
     let mut metadata = field.metadata().clone();
     let of = match field.data_type() {
@@ -109,7 +111,8 @@ fn retyped(field: &FieldRef, leaves: &mut std::slice::Iter<'_, ColumnDescPtr>) -
     Arc::new(field.as_ref().clone().with_data_type(of).with_metadata(metadata))
 }
 
-/// The mean decoded size of a row. Older writers do not record the size of strings that a dictionary repeats.
+/// The mean decoded size of a row. Older writers do not record the size of strings that a
+/// dictionary repeats.
 pub fn row_bytes(group: &RowGroupMetaData, mask: &parquet::arrow::ProjectionMask) -> usize {
     let chunks = group.columns().iter().enumerate().filter(|(leaf, _)| mask.leaf_included(*leaf));
     let sizes = chunks.map(|(_, chunk)| {

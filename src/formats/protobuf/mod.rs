@@ -1,7 +1,7 @@
 //! Protobuf.
 //!
-//! Reading order: `schema` (`.proto` files and descriptors), `wire`, `read` (messages to rows), `well_known` (messages that stand for one
-//! value), `write`.
+//! Reading order: `schema` (`.proto` files and descriptors), `wire`, `read` (messages to rows),
+//! `well_known` (messages that stand for one value), `write`.
 
 mod read;
 mod schema;

@@ -1,6 +1,7 @@
 //! Protobuf messages to rows.
 //!
-//! A scalar goes to its column as it comes. Everything else is collected first, because a repeated field or a message may come in parts.
+//! A scalar goes to its column as it comes. Everything else is collected first, because a repeated
+//! field or a message may come in parts.
 
 use super::schema::{MAX_DEPTH, MessageType, ProtoField, ProtobufSchema, WireType};
 use super::wire::{self, WireValue, malformed, zigzag};
@@ -57,7 +58,8 @@ impl ProtobufReader {
         self.default_message.get_or_init(|| self.schema.find(name)).clone()
     }
 
-    /// Reads Confluent's message indexes. Returns the type, which must be `wanted` if that is set, and the payload.
+    /// Reads Confluent's message indexes. Returns the type, which must be `wanted` if that is set,
+    /// and the payload.
     pub(crate) fn indexed_message<'a>(
         &self,
         body: &'a [u8],
@@ -65,7 +67,8 @@ impl ProtobufReader {
     ) -> Result<(usize, &'a [u8])> {
         let mut rest = body;
         let Some(found) = self.follow_indexes(&mut rest) else {
-            // Some producers omit the indexes. An index count of up to three is smaller than any field tag.
+            // Some producers omit the indexes. An index count of up to three is smaller than any
+            // field tag.
             let has_none = body.first().is_none_or(|first| *first >= 8);
             return if has_none {
                 Ok((self.schema.find(wanted)?, body))
@@ -198,7 +201,8 @@ impl ProtobufReader {
     }
 }
 
-/// Sorts parts by field. A oneof keeps only the parts of its last member that follow all other members.
+/// Sorts parts by field. A oneof keeps only the parts of its last member that follow all other
+/// members.
 fn settle(message: &MessageType, parts: &mut FieldParts<'_>) {
     if parts.iter().any(|(at, _)| message.fields[*at].oneof.is_some()) {
         let mut winners = std::collections::BTreeMap::new();

@@ -61,7 +61,8 @@ fn wrong(why: impl std::fmt::Display) -> Error {
     )
 }
 
-/// The files of a descriptor set, of one descriptor, or of the Base64 of one, as Confluent's clients register it.
+/// The files of a descriptor set, of one descriptor, or of the Base64 of one, as Confluent's
+/// clients register it.
 fn descriptors(bytes: &[u8]) -> Option<Vec<FileDescriptorProto>> {
     let has_types =
         |file: &FileDescriptorProto| !file.message_type.is_empty() || !file.enum_type.is_empty();

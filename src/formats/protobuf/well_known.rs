@@ -6,22 +6,37 @@ use eddyline_types::Result;
 use eddyline_types::time_parse::days_from_civil;
 use eddyline_types::value_text::civil_from_days;
 
-/// The layouts of files that schemas import without a reference, besides those of `google/protobuf`.
+/// The layouts of files that schemas import without a reference, besides those of
+/// `google/protobuf`.
 pub(super) const FILES: [(&str, &str); 7] = [
-    ("google/type/date.proto", "syntax='proto3'; package google.type; message Date { int32 year=1; int32 month=2; int32 day=3; }"),
+    (
+        "google/type/date.proto",
+        "syntax='proto3'; package google.type; message Date { int32 year=1; int32 month=2; int32 \
+         day=3; }",
+    ),
     (
         "google/type/timeofday.proto",
-        "syntax='proto3'; package google.type; message TimeOfDay { int32 hours=1; int32 minutes=2; int32 seconds=3; int32 nanos=4; }",
+        "syntax='proto3'; package google.type; message TimeOfDay { int32 hours=1; int32 \
+         minutes=2; int32 seconds=3; int32 nanos=4; }",
     ),
-    ("google/type/decimal.proto", "syntax='proto3'; package google.type; message Decimal { string value=1; }"),
-    ("google/type/latlng.proto", "syntax='proto3'; package google.type; message LatLng { double latitude=1; double longitude=2; }"),
+    (
+        "google/type/decimal.proto",
+        "syntax='proto3'; package google.type; message Decimal { string value=1; }",
+    ),
+    (
+        "google/type/latlng.proto",
+        "syntax='proto3'; package google.type; message LatLng { double latitude=1; double \
+         longitude=2; }",
+    ),
     (
         "google/type/money.proto",
-        "syntax='proto3'; package google.type; message Money { string currency_code=1; int64 units=2; int32 nanos=3; }",
+        "syntax='proto3'; package google.type; message Money { string currency_code=1; int64 \
+         units=2; int32 nanos=3; }",
     ),
     (
         "confluent/type/decimal.proto",
-        "syntax='proto3'; package confluent.type; message Decimal { bytes value=1; uint32 precision=2; int32 scale=3; }",
+        "syntax='proto3'; package confluent.type; message Decimal { bytes value=1; uint32 \
+         precision=2; int32 scale=3; }",
     ),
     (
         "confluent/meta.proto",

@@ -1,4 +1,5 @@
-//! A table without a catalog service, in the layout of Hadoop tables. Creating `metadata/vN.metadata.json` commits version N.
+//! A table without a catalog service, in the layout of Hadoop tables. Creating
+//! `metadata/vN.metadata.json` commits version N.
 
 use super::conflict;
 use crate::format::partition::FIRST_FIELD_ID;
@@ -203,7 +204,8 @@ impl FolderVersion {
             ))
         }));
         let overtaken = || conflict("another writer has committed to the Iceberg table");
-        // Otherwise the next version could be one that was deleted, or one of a new table in this folder.
+        // Otherwise the next version could be one that was deleted, or one of a new table in this
+        // folder.
         if io.size(&own).await? != Some(self.text.len() as u64) {
             return Err(overtaken());
         }

@@ -1,4 +1,5 @@
-//! Catalogs, which know a table's current metadata and replace it atomically. Both take the REST protocol's updates.
+//! Catalogs, which know a table's current metadata and replace it atomically. Both take the REST
+//! protocol's updates.
 
 pub(crate) mod folder;
 mod http;

@@ -103,7 +103,8 @@ impl RestCatalog {
         TableMetadata::parse(answer["metadata"].take())
     }
 
-    /// Completes the user's parameters for the store of a location. Vended credentials replace the user's.
+    /// Completes the user's parameters for the store of a location. Vended credentials replace the
+    /// user's.
     pub async fn add_store_parameters(
         &self,
         location: &str,

@@ -293,7 +293,8 @@ impl ManifestFile {
                 ("data_file", data_file),
             ])
         });
-        // Readers bind the spec to this schema, and the current one may have dropped a partition's source.
+        // Readers bind the spec to this schema, and the current one may have dropped a partition's
+        // source.
         let has_sources = |fields| {
             spec.fields
                 .iter()

@@ -211,7 +211,8 @@ impl TableMetadata {
         field
     }
 
-    /// A field that a reader began with, in today's types. Fails if rows would no longer be read as they were then.
+    /// A field that a reader began with, in today's types. Fails if rows would no longer be read as
+    /// they were then.
     pub fn evolved(&self, field: &NestedField) -> Result<NestedField> {
         let changed = |how: String| {
             field.blame(Error::user(

@@ -240,7 +240,9 @@ impl IcebergType {
             Self::Binary => DataType::Binary,
             Self::Unknown => DataType::Null,
             Self::Unsupported(name) => {
-                return Err(Error::unsupported(format!("the Iceberg type {name} is not supported")));
+                return Err(Error::unsupported(format!(
+                    "the Iceberg type {name} is not supported"
+                )));
             }
             Self::Struct(fields) => DataType::Struct(arrow_fields(fields)?),
             Self::List(item) => DataType::List(item[0].to_arrow()?),

@@ -13,7 +13,8 @@ use std::collections::{BTreeMap, BinaryHeap, HashMap};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// The same snapshots and fields always give the same selections. They are numbered through both lists.
+/// The same snapshots and fields always give the same selections. They are numbered through both
+/// lists.
 #[derive(Default)]
 pub struct SnapshotChanges {
     pub removed: Vec<FileSelection>,
@@ -83,7 +84,8 @@ impl ChangePlanner {
         Ok(())
     }
 
-    /// The table's oldest snapshot, if it has changed exactly the files of an expired one. PyIceberg removes the link between the two.
+    /// The table's oldest snapshot, if it has changed exactly the files of an expired one.
+    /// PyIceberg removes the link between the two.
     pub async fn child_of<'a>(
         &mut self,
         table: &'a IcebergTable,
@@ -98,7 +100,8 @@ impl ChangePlanner {
         Ok(oldest.filter(|_| before.len() == known.len() && differing(&before, known).is_empty()))
     }
 
-    /// Without `from`, all rows are added. If it has expired, it must be the parent of `to`. `key` has the positions of the fields by which the reader deletes, if any.
+    /// Without `from`, all rows are added. If it has expired, it must be the parent of `to`. `key`
+    /// has the positions of the fields by which the reader deletes, if any.
     pub fn plan<'a>(
         &'a mut self,
         table: &'a IcebergTable,
@@ -160,7 +163,8 @@ impl ChangePlanner {
         })
     }
 
-    /// Iceberg enforces no key. A deleted key that is not added again may have another row, which must take its place.
+    /// Iceberg enforces no key. A deleted key that is not added again may have another row, which
+    /// must take its place.
     async fn add_survivors(
         &mut self,
         table: &IcebergTable,
@@ -188,7 +192,8 @@ impl ChangePlanner {
         Ok(())
     }
 
-    /// A copy-on-write engine rewrites a file to change one row. Equal rows cancel in pairs, the first ones on each side.
+    /// A copy-on-write engine rewrites a file to change one row. Equal rows cancel in pairs, the
+    /// first ones on each side.
     async fn cancel_copies(
         &self,
         table: &IcebergTable,

@@ -1,4 +1,5 @@
-//! Turns position deletes, deletion vectors and equality deletes into the live positions of each data file.
+//! Turns position deletes, deletion vectors and equality deletes into the live positions of each
+//! data file.
 
 use super::files::FileScanTask;
 use crate::format::manifest::{ContentFile, ContentId, ContentKind};
@@ -127,7 +128,8 @@ impl DeleteLoader {
         Ok(())
     }
 
-    /// The files compare the same columns. Those that do not fit into memory together take further passes over the data.
+    /// The files compare the same columns. Those that do not fit into memory together take further
+    /// passes over the data.
     async fn apply_equality_deletes(
         &self,
         table: &IcebergTable,

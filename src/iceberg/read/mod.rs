@@ -1,5 +1,5 @@
-//! Reading: `files` lists a snapshot, `pruning` narrows it, `deletes` finds the deleted rows, and `scan` reads the others through
-//! `data_file` and `projection`. `changes` compares two snapshots.
+//! Reading: `files` lists a snapshot, `pruning` narrows it, `deletes` finds the deleted rows, and
+//! `scan` reads the others through `data_file` and `projection`. `changes` compares two snapshots.
 
 pub(crate) mod changes;
 mod data_file;

@@ -1,4 +1,5 @@
-//! Gives a data file's columns the table's schema: by field ID, with promoted types, and with values for the fields that it lacks.
+//! Gives a data file's columns the table's schema: by field ID, with promoted types, and with
+//! values for the fields that it lacks.
 
 use crate::format::literal::SingleValue;
 use crate::format::schema::arrow_fields;

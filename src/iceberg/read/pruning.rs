@@ -1,4 +1,5 @@
-//! Decides from partition values and bounds that a manifest, a file or a row group has no wanted row.
+//! Decides from partition values and bounds that a manifest, a file or a row group has no wanted
+//! row.
 
 use crate::format::literal::SingleValue;
 use crate::format::manifest::ContentFile;

@@ -92,7 +92,8 @@ impl TableScanner {
         self
     }
 
-    /// Skips what cannot match. `field` gives the field that a column of the filter reads unchanged.
+    /// Skips what cannot match. `field` gives the field that a column of the filter reads
+    /// unchanged.
     pub fn with_filter(
         mut self,
         filter: &PruningFilter,
@@ -122,7 +123,8 @@ impl TableScanner {
         })
     }
 
-    /// The rows of each file keep their order. With `is_ordered`, so do the files, and the later ones are only prefetched.
+    /// The rows of each file keep their order. With `is_ordered`, so do the files, and the later
+    /// ones are only prefetched.
     pub fn read(
         self,
         mut selections: Vec<FileSelection>,

@@ -1,4 +1,5 @@
-//! Snapshot expiry and orphan removal. A file is deleted only if no snapshot of the committed metadata has a file of its name.
+//! Snapshot expiry and orphan removal. A file is deleted only if no snapshot of the committed
+//! metadata has a file of its name.
 
 use crate::io::{below, file_name};
 use crate::read::files::{manifest_list, with_entries};
@@ -18,7 +19,8 @@ const DEFAULT_MAX_AGE_MS: u64 = 5 * 86_400_000;
 /// Expiry reads all snapshots, so it waits until it removes one in so many.
 const EXPIRED_SHARE: usize = 5;
 
-/// The locations of all files of some snapshots, by their names: one file can have several spellings.
+/// The locations of all files of some snapshots, by their names: one file can have several
+/// spellings.
 async fn reachable(
     table: &IcebergTable,
     snapshots: &[TableSnapshot],

@@ -1,4 +1,5 @@
-//! Commits a sink's changes exactly once. Each commit stores the sink's position in a table property, which outlives snapshot expiry.
+//! Commits a sink's changes exactly once. Each commit stores the sink's position in a table
+//! property, which outlives snapshot expiry.
 
 use super::data_files::DataFileWriter;
 use super::locator::RowLocator;
@@ -92,7 +93,8 @@ impl TableCommitter {
             .with_hint("Create the sink again, with mode = 'overwrite' to replace all rows.")
     }
 
-    /// Whether a write neither looks up keys nor splits rows by partition, which both want large batches.
+    /// Whether a write neither looks up keys nor splits rows by partition, which both want large
+    /// batches.
     pub fn only_encodes(&self) -> bool {
         let metadata = &self.table.metadata;
         self.declared.key.is_empty()
@@ -194,7 +196,8 @@ impl TableCommitter {
         })
     }
 
-    /// Adds changes to the open transaction. If the table cannot hold some rows, it adds none and returns those.
+    /// Adds changes to the open transaction. If the table cannot hold some rows, it adds none and
+    /// returns those.
     pub fn write<'a>(
         &'a mut self,
         kinds: &'a [i16],
@@ -326,7 +329,8 @@ impl TableCommitter {
                 updates.extend(overwriter.map(
                     |sink| json!({"action": "set-properties", "updates": {OVERWRITTEN_BY: sink}}),
                 ));
-                // No failure proves that the commit has not landed, so files are left to orphan removal.
+                // No failure proves that the commit has not landed, so files are left to orphan
+                // removal.
                 match self.table.commit(&updates).await {
                     Ok(()) => break,
                     Err(error)

@@ -22,7 +22,8 @@ const DELETED_SHARE: u64 = 4;
 const ROUND_FILES: u64 = 4;
 const COMMIT_ATTEMPTS: usize = 4;
 
-/// Of one partition. Only files of similar size are merged, so a row is rewritten a logarithmic number of times.
+/// Of one partition. Only files of similar size are merged, so a row is rewritten a logarithmic
+/// number of times.
 fn pick(mut tasks: Vec<FileScanTask>, target_bytes: u64) -> Vec<FileScanTask> {
     let is_sparse = |task: &mut FileScanTask| {
         let deleted: u64 = task

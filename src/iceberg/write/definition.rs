@@ -1,4 +1,5 @@
-//! The table that a sink's columns and options describe, and how an existing table must change to take its rows.
+//! The table that a sink's columns and options describe, and how an existing table must change to
+//! take its rows.
 
 use crate::format::partition::{FIRST_FIELD_ID, PartitionField, PartitionSpec, PartitionTransform};
 use crate::format::schema::{IcebergSchema, position_by_name};
@@ -30,9 +31,11 @@ pub struct TableDeclaration {
     pub may_evolve: bool,
     /// The first commit replaces all rows.
     pub overwrites: bool,
-    /// An append-only sink repeats the rows of its predecessor, which had so many of its columns. Its first commit replaces those rows.
+    /// An append-only sink repeats the rows of its predecessor, which had so many of its columns.
+    /// Its first commit replaces those rows.
     pub repeated_columns: usize,
-    /// What the sink has in common with the predecessors whose rows it repeats. Only one of them overwrites.
+    /// What the sink has in common with the predecessors whose rows it repeats. Only one of them
+    /// overwrites.
     pub first_sink: Option<String>,
 }
 
@@ -219,8 +222,10 @@ impl TableDeclaration {
         ];
         let has_rows =
             table.current().is_some_and(|current| current.summary["total-data-files"] != "0");
-        let kept = (has_rows && !self.overwrites)
-            .then(|| "the Iceberg table has rows, which a new sink keeps unless it has mode = 'overwrite'".to_owned());
+        let kept = (has_rows && !self.overwrites).then(|| {
+            "the Iceberg table has rows, which a new sink keeps unless it has mode = 'overwrite'"
+                .to_owned()
+        });
         let differing = differences.iter().filter(|(_, differs)| *differs);
         Ok(differing
             .map(|(name, _)| {

@@ -1,4 +1,5 @@
-//! Writes deleted positions: as deletion vectors in format 3, and as position delete files, each for one data file, in format 2.
+//! Writes deleted positions: as deletion vectors in format 3, and as position delete files, each
+//! for one data file, in format 2.
 
 use super::data_files::{parquet_properties, upload};
 use crate::format::manifest::{ContentFile, ContentKind};

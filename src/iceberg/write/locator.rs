@@ -1,7 +1,9 @@
-//! Knows the file and position of each key of an upsert sink's table, and which positions the open transaction deletes.
+//! Knows the file and position of each key of an upsert sink's table, and which positions the open
+//! transaction deletes.
 //!
-//! It follows every commit alike, whether that is a compaction of ours or another engine's change: the keys of new files are read, and
-//! those that the open transaction has written are deleted there too.
+//! It follows every commit alike, whether that is a compaction of ours or another engine's change:
+//! the keys of new files are read, and those that the open transaction has written are deleted
+//! there too.
 
 use super::delete_files;
 use super::snapshot::SnapshotUpdate;
@@ -45,7 +47,8 @@ pub(super) struct RowLocator {
     deletes: DeleteLoader,
     files: BTreeMap<u32, IndexedFile>,
     next_id: u32,
-    /// The number under which the open transaction's deleted keys are indexed. Its data files have the numbers after it.
+    /// The number under which the open transaction's deleted keys are indexed. Its data files have
+    /// the numbers after it.
     tombstones: u32,
     snapshot_id: Option<i64>,
     pool: WriterPool,
@@ -134,7 +137,8 @@ impl RowLocator {
         self.next_id += 1;
     }
 
-    /// Deletes the rows of some keys, which are sorted and distinct, and notes where the data writer has put their new ones.
+    /// Deletes the rows of some keys, which are sorted and distinct, and notes where the data
+    /// writer has put their new ones.
     pub fn replace(&mut self, changes: Vec<(KeyDigest, Option<RowAddress>)>) -> Result<()> {
         let mut old = Vec::new();
         let keys = Vec::from_iter(changes.iter().map(|(key, _)| *key));
@@ -163,7 +167,8 @@ impl RowLocator {
         self.index.insert(entries, &|row| is_live(&self.files, row))
     }
 
-    /// For each of these rows, which are not indexed themselves, deletes one committed row with its key.
+    /// For each of these rows, which are not indexed themselves, deletes one committed row with its
+    /// key.
     pub fn delete_equal(
         &mut self,
         rows: &arrow::array::RecordBatch,
@@ -221,7 +226,8 @@ impl RowLocator {
                 .rev()
                 .filter(|earlier| earlier.kind == ContentKind::PositionDeletes)
             {
-                // A vector replaces all earlier deletes. Files are merged by size, so that a small change stays cheap.
+                // A vector replaces all earlier deletes. Files are merged by size, so that a small
+                // change stays cheap.
                 let is_small = earlier.referenced_file.is_some()
                     && u64::from(earlier.rows) <= SMALL_DELETE_ROWS.max(2 * positions.len());
                 if table.metadata.format_version > 2 || is_small {

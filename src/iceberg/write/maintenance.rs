@@ -1,4 +1,5 @@
-//! Decides when a sink compacts and cleans its table. That happens between its commits, so it never conflicts with the sink's own deletes.
+//! Decides when a sink compacts and cleans its table. That happens between its commits, so it never
+//! conflicts with the sink's own deletes.
 
 use super::{cleanup, compaction};
 use crate::IcebergTable;

@@ -1,5 +1,6 @@
-//! Writing: `committer` leads a transaction. `definition` and `values` map SQL to Iceberg, `data_files` and `delete_files` write, `locator`
-//! finds the rows to delete, and `snapshot` publishes. `maintenance` schedules `compaction` and `cleanup`.
+//! Writing: `committer` leads a transaction. `definition` and `values` map SQL to Iceberg,
+//! `data_files` and `delete_files` write, `locator` finds the rows to delete, and `snapshot`
+//! publishes. `maintenance` schedules `compaction` and `cleanup`.
 
 mod cleanup;
 pub(crate) mod committer;

@@ -1,8 +1,9 @@
 //! Cache misses and eviction for aggregates whose groups are not all resident.
 //!
-//! A non-resident group normally gets a record that holds only the new input. At the barrier, one read in key order merges the stored
-//! state into all such records. This works because sums, and extremes of append-only input, are mergeable. Value sets (DISTINCT,
-//! retractable min and max, percentiles) are not, so their rows are deferred until the group's values are loaded.
+//! A non-resident group normally gets a record that holds only the new input. At the barrier, one
+//! read in key order merges the stored state into all such records. This works because sums, and
+//! extremes of append-only input, are mergeable. Value sets (DISTINCT, retractable min and max,
+//! percentiles) are not, so their rows are deferred until the group's values are loaded.
 
 use super::{CHANGED_AT, FLAGS, HashAgg, PERSISTED, USED};
 use crate::StateRequest;
@@ -36,7 +37,8 @@ impl HashAgg {
         self.tables().map(read).collect()
     }
 
-    /// Ends the initial load. Large tables are read on demand, and partly loaded value sets are discarded.
+    /// Ends the initial load. Large tables are read on demand, and partly loaded value sets are
+    /// discarded.
     pub(super) fn started(&mut self) -> Result<()> {
         if !self.resident && self.keeps_values() {
             self.keep(&[]);
@@ -103,7 +105,8 @@ impl HashAgg {
         Ok(Some(StateRequest::Get { table: self.table.desc.id, keys }))
     }
 
-    /// Merges stored rows into their groups' current records (new input only so far) and old records (empty so far).
+    /// Merges stored rows into their groups' current records (new input only so far) and old
+    /// records (empty so far).
     pub(super) fn merge(
         &mut self,
         requested: &BinaryArray,

@@ -1,4 +1,5 @@
-//! The calls of an aggregate: their input rows, their offsets in a group's record, and the value sets that they share.
+//! The calls of an aggregate: their input rows, their offsets in a group's record, and the value
+//! sets that they share.
 
 use super::functions::{self, IncrementalAggregate};
 use super::multiset::ValueSets;
@@ -165,7 +166,8 @@ impl CompiledAggCalls {
         Ok(())
     }
 
-    /// Counts values. Calls with DISTINCT fold in those that appear, and take out those that disappear.
+    /// Counts values. Calls with DISTINCT fold in those that appear, and take out those that
+    /// disappear.
     fn add_values(
         &mut self,
         words: &mut [u64],

@@ -1,6 +1,8 @@
-//! The values of one group in order, each with its signed count: a B-tree whose nodes know the sum and the largest of their positive counts.
+//! The values of one group in order, each with its signed count: a B-tree whose nodes know the sum
+//! and the largest of their positive counts.
 //!
-//! Most groups have one or two values and need one short leaf. Full nodes are split and empty nodes are removed.
+//! Most groups have one or two values and need one short leaf. Full nodes are split and empty nodes
+//! are removed.
 
 use super::value::OrderedValue;
 use eddyline_types::{Error, Result};
@@ -18,7 +20,8 @@ pub enum OrderedCounts {
 
 /// A child of an inner node.
 pub struct CountSubtree {
-    /// Separator key: greater than all values of the previous child. Except in the first child, also a lower bound of this one.
+    /// Separator key: greater than all values of the previous child. Except in the first child,
+    /// also a lower bound of this one.
     low: OrderedValue,
     total: i64,
     most: i64,

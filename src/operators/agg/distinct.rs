@@ -1,4 +1,5 @@
-//! The distinct values of all groups in one hash table, each with one signed count for every FILTER of the calls that share it.
+//! The distinct values of all groups in one hash table, each with one signed count for every FILTER
+//! of the calls that share it.
 
 use super::records::AggRows;
 use super::value::{OrderedValue, OrderedValues};
@@ -62,8 +63,8 @@ impl DistinctCounts {
         at
     }
 
-    /// Counts values, with one input for each count. Returns for each count and row +1 where the value appears, and -1 where it disappears.
-    /// `is_stored`: they come from the table.
+    /// Counts values, with one input for each count. Returns for each count and row +1 where the
+    /// value appears, and -1 where it disappears. `is_stored`: they come from the table.
     pub fn add(
         &mut self,
         values: &OrderedValues,
@@ -99,7 +100,8 @@ impl DistinctCounts {
         if has_overflowed { Err(Error::internal("weight overflow")) } else { Ok(crossings) }
     }
 
-    /// Calls `write` with the group, value and counts of each entry that differs from the table. Drops entries whose counts are zero.
+    /// Calls `write` with the group, value and counts of each entry that differs from the table.
+    /// Drops entries whose counts are zero.
     pub fn take_changes(&mut self, mut write: impl FnMut(u32, OrderedValue, &[i64])) {
         for at in std::mem::take(&mut self.changed) {
             let (entry, counts) = (
@@ -132,7 +134,8 @@ impl DistinctCounts {
         self.per_group.get(group as usize).is_none_or(|values| *values == 0)
     }
 
-    /// Keeps the values of these groups, which get the numbers 0, 1, ... Only when nothing has changed since the last checkpoint.
+    /// Keeps the values of these groups, which get the numbers 0, 1, ... Only when nothing has
+    /// changed since the last checkpoint.
     pub fn keep(&mut self, kept: &[u32]) {
         let numbers: HashMap<u32, u32> = kept.iter().copied().zip(0..).collect();
         let DistinctCounts { entries, counts, .. } =

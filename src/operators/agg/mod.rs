@@ -1,14 +1,19 @@
-//! Hash aggregate: folds weighted rows into one record per group, and emits -old +new once per changed group and epoch.
+//! Hash aggregate: folds weighted rows into one record per group, and emits -old +new once per
+//! changed group and epoch.
 //!
-//! A record is a row of words in a [`KeyTable`]: the key, flags, the row count, then the words of each call's accumulator (reading order:
-//! [`records`], [`functions`], [`call`], then [`multiset`] for calls that keep their values). The first change of a group in an epoch copies its record to
-//! `old`; after the barrier, old and new values are computed column by column, a bounded number of groups a step. State rows are written at
-//! checkpoints only, for the groups that changed since the last one.
+//! A record is a row of words in a [`KeyTable`]: the key, flags, the row count, then the words of
+//! each call's accumulator (reading order: [`records`], [`functions`], [`call`], then [`multiset`]
+//! for calls that keep their values). The first change of a group in an epoch copies its record to
+//! `old`; after the barrier, old and new values are computed column by column, a bounded number of
+//! groups a step. State rows are written at checkpoints only, for the groups that changed since the
+//! last one.
 //!
-//! See [`cache_miss`] for non-resident groups, [`window_close`] for window close and [`partial`] for two-phase aggregation.
+//! See [`cache_miss`] for non-resident groups, [`window_close`] for window close and [`partial`]
+//! for two-phase aggregation.
 //!
-//! Invariant: at every barrier the sum of all that was emitted is the aggregate of the sum of all input. A group exists while its row count is
-//! positive; the global group (no group columns) always.
+//! Invariant: at every barrier the sum of all that was emitted is the aggregate of the sum of all
+//! input. A group exists while its row count is positive; the global group (no group columns)
+//! always.
 
 mod cache_miss;
 mod call;
@@ -60,7 +65,8 @@ const USED: u64 = 16;
 /// Bit offset, above the flags, of the checkpoint number at which the group last changed.
 const CHANGED_AT: u32 = 32;
 
-/// Rows folded at a time, so that their records stay in the L2 cache from the lookup to the last accumulator.
+/// Rows folded at a time, so that their records stay in the L2 cache from the lookup to the last
+/// accumulator.
 const BLOCK_ROWS: usize = 1024;
 /// Groups of one output chunk: two rows each.
 const GROUPS_PER_STEP: usize = 2048;
@@ -347,7 +353,8 @@ impl HashAgg {
     }
 }
 
-/// Which of the rows (n old, then n new) are emitted: those that exist, of groups whose values differ. `None`: all.
+/// Which of the rows (n old, then n new) are emitted: those that exist, of groups whose values
+/// differ. `None`: all.
 fn kept_rows(columns: &[ArrayRef], exists: &[bool], n: usize) -> Result<Option<BooleanArray>> {
     let mut same: Option<BooleanArray> = None;
     for column in columns {

@@ -1,7 +1,8 @@
-//! Per-group multisets of one argument's values, and their state table. Compatible calls share them.
+//! Per-group multisets of one argument's values, and their state table. Compatible calls share
+//! them.
 //!
-//! Retractable `min` and `max` and ordered-set aggregates keep them in order ([`super::counts`]), DISTINCT hashed ([`super::distinct`]).
-//! Counts may be negative for a while within an epoch.
+//! Retractable `min` and `max` and ordered-set aggregates keep them in order ([`super::counts`]),
+//! DISTINCT hashed ([`super::distinct`]). Counts may be negative for a while within an epoch.
 
 use super::counts::OrderedCounts;
 use super::distinct::DistinctCounts;
@@ -103,7 +104,8 @@ impl ValueSets {
         })
     }
 
-    /// Counts values, with one input for each filter; see [`DistinctCounts::add`]. Sets in order return nothing.
+    /// Counts values, with one input for each filter; see [`DistinctCounts::add`]. Sets in order
+    /// return nothing.
     pub fn add(
         &mut self,
         column: &ArrayRef,
@@ -170,7 +172,8 @@ impl ValueSets {
         self.table.write(columns, &deleted)
     }
 
-    /// Keeps the values of these groups, which get the numbers 0, 1, ... Only when nothing has changed since the last checkpoint.
+    /// Keeps the values of these groups, which get the numbers 0, 1, ... Only when nothing has
+    /// changed since the last checkpoint.
     pub fn keep(&mut self, kept: &[u32]) {
         match &mut self.counts {
             ValueCounts::Hashed(counts) => counts.keep(kept),

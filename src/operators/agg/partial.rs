@@ -1,7 +1,9 @@
-//! The first phase of a two-phase aggregate: sums up a shard's rows by group before they cross an exchange.
+//! The first phase of a two-phase aggregate: sums up a shard's rows by group before they cross an
+//! exchange.
 //!
-//! It emits state rows, which the final aggregate adds to its own. Everything is flushed at every barrier, so nothing is stored.
-//! While groups hardly repeat, each row becomes a state row of its own without a lookup.
+//! It emits state rows, which the final aggregate adds to its own. Everything is flushed at every
+//! barrier, so nothing is stored. While groups hardly repeat, each row becomes a state row of its
+//! own without a lookup.
 
 use super::call::CompiledAggCalls;
 use crate::linear::unexpected_state;

@@ -95,8 +95,8 @@ pub fn write128(words: &mut [u64], value: i128) {
     words[1] = (value >> 64) as u64;
 }
 
-/// Variable-length values, each referenced by one word of a record (0: no value).
-/// Values are never overwritten, because the record's copy from the start of the epoch still refers to the old one.
+/// Variable-length values, each referenced by one word of a record (0: no value). Values are never
+/// overwritten, because the record's copy from the start of the epoch still refers to the old one.
 #[derive(Default)]
 pub struct ByteArena {
     all: Vec<u8>,

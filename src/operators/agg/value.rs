@@ -1,6 +1,7 @@
 //! Values in a form that compares as SQL orders them: for min, max and DISTINCT.
 //!
-//! Types of at most 128 bits become an `i128` (floats by their total order, with -0 = 0 and one NaN above all); others become arrow-row bytes.
+//! Types of at most 128 bits become an `i128` (floats by their total order, with -0 = 0 and one NaN
+//! above all); others become arrow-row bytes.
 
 use arrow::array::{Array, ArrayData, ArrayRef, AsArray, BooleanArray, make_array};
 use arrow::buffer::{BooleanBuffer, Buffer, NullBuffer};

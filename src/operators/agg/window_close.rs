@@ -1,6 +1,8 @@
-//! Window close for aggregates. Groups below the watermark are dropped; with EMIT ON WINDOW CLOSE they are emitted only then.
+//! Window close for aggregates. Groups below the watermark are dropped; with EMIT ON WINDOW CLOSE
+//! they are emitted only then.
 //!
-//! A closed group leaves the table in the checkpoint that covers its output, so it is emitted once. If not all groups are in memory, closing scans the table.
+//! A closed group leaves the table in the checkpoint that covers its output, so it is emitted once.
+//! If not all groups are in memory, closing scans the table.
 
 use super::{CALLS, CHANGED, DIRTY, FLAGS, GROUPS_PER_STEP, HashAgg, ROWS, USED};
 use crate::time::derive::CompiledBound;
@@ -95,7 +97,8 @@ impl HashAgg {
         }
     }
 
-    /// See [`crate::Operator::expire`]. Groups that keep their values are only evicted, after the checkpoint is written.
+    /// See [`crate::Operator::expire`]. Groups that keep their values are only evicted, after the
+    /// checkpoint is written.
     pub(super) fn expire_groups(&mut self, rule: &ExpiryRule<'_>) -> Result<bool> {
         if rule.table() != self.table.desc.id {
             return Ok(false);

@@ -1,8 +1,9 @@
-//! An external function of a text, `openai_embedding()` or `openai_chat()`. No barrier waits for it: a row is emitted with NULL, and again
-//! with its result.
+//! An external function of a text, `openai_embedding()` or `openai_chat()`. No barrier waits for
+//! it: a row is emitted with NULL, and again with its result.
 //!
-//! A result is stored by the digest of its text while any row has that text. So a retraction takes back what was emitted, even if the
-//! endpoint would answer differently now, and only a text that no row had before the epoch costs a request.
+//! A result is stored by the digest of its text while any row has that text. So a retraction takes
+//! back what was emitted, even if the endpoint would answer differently now, and only a text that
+//! no row had before the epoch costs a request.
 
 use super::queue::{CallDigest, CallQueue, PendingCall};
 use super::usage::UsageTable;
@@ -24,7 +25,8 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Limit on texts held in memory while awaiting the endpoint. The others are read back from their table.
+/// Limit on texts held in memory while awaiting the endpoint. The others are read back from their
+/// table.
 const MAX_REQUESTED_TEXTS: usize = 2048;
 const MAX_REQUESTED_BYTES: usize = 16 << 20;
 

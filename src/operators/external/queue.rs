@@ -65,7 +65,8 @@ impl CallQueue {
         shared.waker.take_if(|_| !is_empty).into_iter().for_each(Waker::wake);
     }
 
-    /// Removes calls that the task has not taken yet, and returns their digests. They get no answer.
+    /// Removes calls that the task has not taken yet, and returns their digests. They get no
+    /// answer.
     pub(super) fn withdraw(&self, is_obsolete: impl Fn(&CallDigest) -> bool) -> Vec<CallDigest> {
         let mut shared = self.shared();
         let withdrawn =
@@ -114,7 +115,8 @@ impl CallQueue {
         wanted.drain(..count.min(wanted.len())).collect()
     }
 
-    /// What the calls have used in the last period in which any was charged. The operator restores it before its first request.
+    /// What the calls have used in the last period in which any was charged. The operator restores
+    /// it before its first request.
     pub fn usage(&self) -> BudgetUsage {
         self.shared().usage
     }
@@ -130,7 +132,8 @@ impl CallQueue {
         (usage.requests, usage.tokens) = (usage.requests + 1, usage.tokens.saturating_add(tokens));
     }
 
-    /// Delivers results of one row each, or permanent errors. The operator applies them at the next barrier.
+    /// Delivers results of one row each, or permanent errors. The operator applies them at the next
+    /// barrier.
     pub fn answer(&self, answers: impl IntoIterator<Item = (CallDigest, Result<ArrayRef>)>) {
         self.shared().answers.extend(answers);
     }

@@ -1,4 +1,5 @@
-//! What the calls of an operator have used of their budget. It is stored with the results, so a restart does not renew the budget.
+//! What the calls of an operator have used of their budget. It is stored with the results, so a
+//! restart does not renew the budget.
 
 use super::queue::CallQueue;
 use crate::models::numbers;

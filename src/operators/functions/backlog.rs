@@ -1,6 +1,8 @@
-//! The changes that have waited for a stalled function. They are read in pages, in the order of their keys and then of their epochs.
+//! The changes that have waited for a stalled function. They are read in pages, in the order of
+//! their keys and then of their epochs.
 //!
-//! A page never ends inside one epoch of one key, so what is emitted of a key is always a state that its input has had.
+//! A page never ends inside one epoch of one key, so what is emitted of a key is always a state
+//! that its input has had.
 
 use crate::models::numbers;
 use crate::state::write::StateTable;
@@ -76,7 +78,8 @@ impl Backlog {
         }
     }
 
-    /// Takes the answer to [`Backlog::read`]. `None`: the page goes on. `cuts_anywhere`: the rows are only insertions.
+    /// Takes the answer to [`Backlog::read`]. `None`: the page goes on. `cuts_anywhere`: the rows
+    /// are only insertions.
     pub fn supply(&mut self, read: &StateRows, cuts_anywhere: bool) -> Result<Option<BacklogPage>> {
         let keys = read.keys.as_ref().ok_or_else(|| Error::internal("a page has no keys"))?;
         let group = |row: usize| &keys.value(row)[..keys.value_length(row) as usize - NUMBER_BYTES];

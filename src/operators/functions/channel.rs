@@ -9,7 +9,8 @@ use std::task::{Context, Poll, Waker};
 pub struct FunctionRequest {
     pub arguments: Vec<ArrayRef>,
     pub rows: usize,
-    /// Ascending rows whose results were emitted before and are not stored. If one fails, the request is repeated.
+    /// Ascending rows whose results were emitted before and are not stored. If one fails, the
+    /// request is repeated.
     pub retractions: Vec<usize>,
 }
 

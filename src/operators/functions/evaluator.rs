@@ -115,7 +115,8 @@ impl ChunkEvaluator {
         })
     }
 
-    /// For each group, its state and its weighted rows, insertions first. A group that has lost its state starts anew when it is empty.
+    /// For each group, its state and its weighted rows, insertions first. A group that has lost its
+    /// state starts anew when it is empty.
     fn aggregate_request(
         &self,
         stored: &StoredResults,
@@ -250,7 +251,8 @@ impl ChunkEvaluator {
         Ok(EvaluatedChunk { input, output, errors })
     }
 
-    /// Retracts the old value of each group and inserts the new one. An error is recorded with the group's key.
+    /// Retracts the old value of each group and inserts the new one. An error is recorded with the
+    /// group's key.
     fn changed_groups(
         &self,
         chunk: Chunk,

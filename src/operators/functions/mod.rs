@@ -1,9 +1,11 @@
-//! Calls a function in another language. `evaluator` turns a chunk into a request and its results into output, `stored` keeps the results
-//! that a retraction takes back, and a task of the shard serves the [`channel`].
+//! Calls a function in another language. `evaluator` turns a chunk into a request and its results
+//! into output, `stored` keeps the results that a retraction takes back, and a task of the shard
+//! serves the [`channel`].
 //!
-//! The operator waits for each request, so its output belongs to the epoch of its input. When the task reports a stall, it stops waiting:
-//! the epoch's input, and all input after it, goes to the `backlog`, and barriers pass. An epoch's output is held back until its barrier
-//! for that reason, since half an update would give a key two rows. Decision 0047 has the reasons.
+//! The operator waits for each request, so its output belongs to the epoch of its input. When the
+//! task reports a stall, it stops waiting: the epoch's input, and all input after it, goes to the
+//! `backlog`, and barriers pass. An epoch's output is held back until its barrier for that reason,
+//! since half an update would give a key two rows. Decision 0047 has the reasons.
 
 mod backlog;
 pub mod channel;
@@ -49,7 +51,8 @@ pub struct FunctionCallOperator {
     unprobed: Vec<TableId>,
     /// Input that is not yet evaluated.
     input: VecDeque<Chunk>,
-    /// An aggregate's retractions wait for the barrier, since they may arrive before their insertions.
+    /// An aggregate's retractions wait for the barrier, since they may arrive before their
+    /// insertions.
     retractions: Vec<Chunk>,
     /// With whether its request is submitted.
     current: Option<(Evaluation, bool)>,
@@ -165,7 +168,8 @@ impl FunctionCallOperator {
         }
     }
 
-    /// Stops waiting for a stalled function. What was evaluated and not emitted becomes input again.
+    /// Stops waiting for a stalled function. What was evaluated and not emitted becomes input
+    /// again.
     fn give_up(&mut self) {
         self.channel.submit(None);
         self.evaluator.stored.iter_mut().for_each(StoredResults::roll_back);

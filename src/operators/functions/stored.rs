@@ -27,7 +27,8 @@ pub(super) struct StoredResult {
     is_in_table: bool,
 }
 
-/// Numbers digests in the order of their arrival, which is often that of their keys. A digest is its own hash.
+/// Numbers digests in the order of their arrival, which is often that of their keys. A digest is
+/// its own hash.
 #[derive(Default)]
 struct DigestSet {
     digests: Vec<u128>,
@@ -120,7 +121,8 @@ pub(super) struct StoredResults {
     identity: Vec<usize>,
     codec: KeyCodec,
     pub has_only_failures: bool,
-    /// A result without rows lasts until the epoch ends, so that an update of other columns keeps it.
+    /// A result without rows lasts until the epoch ends, so that an update of other columns keeps
+    /// it.
     outlives_rows: bool,
     /// Nothing needs to be read.
     pub is_table_empty: bool,
@@ -318,7 +320,8 @@ impl StoredResults {
         self.open = ResultMap::default();
     }
 
-    /// The epoch's write. `in_use` are of a chunk that is being evaluated, and still refer to the batches.
+    /// The epoch's write. `in_use` are of a chunk that is being evaluated, and still refer to the
+    /// batches.
     pub fn close_epoch(&mut self, in_use: Option<&mut Identities>) -> Result<Option<TableWrite>> {
         let committed = std::mem::take(&mut self.committed);
         let changes = Vec::from_iter(

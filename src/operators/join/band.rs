@@ -1,8 +1,10 @@
-//! Ordered state for joins whose condition compares the two sides: `a.x BETWEEN b.x - 5 AND b.x + 5`, `a.t >= b.start AND a.t < b.end`, `a.x < b.x`.
+//! Ordered state for joins whose condition compares the two sides:
+//! `a.x BETWEEN b.x - 5 AND b.x + 5`, `a.t >= b.start AND a.t < b.end`, `a.x < b.x`.
 //!
-//! Each row maps to an interval, and rows can match only if their intervals overlap. The rows of a large, frequently probed key are
-//! indexed by the magnitude of the interval's length, then by its start, so a probe has few false candidates. The full condition is
-//! still evaluated for each candidate.
+//! Each row maps to an interval, and rows can match only if their intervals overlap. The rows of a
+//! large, frequently probed key are indexed by the magnitude of the interval's length, then by its
+//! start, so a probe has few false candidates. The full condition is still evaluated for each
+//! candidate.
 
 use crate::state::column::NIL;
 use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch};
@@ -76,8 +78,9 @@ impl BandIndex {
         Ok(is_band.then_some(bands))
     }
 
-    /// The intervals of rows of this side, and whether all could be computed: if not, the condition itself must report the error.
-    /// An end that the condition does not bound is open for a probe, and equal to the other end for a row that is stored.
+    /// The intervals of rows of this side, and whether all could be computed: if not, the condition
+    /// itself must report the error. An end that the condition does not bound is open for a probe,
+    /// and equal to the other end for a row that is stored.
     pub fn intervals(
         &self,
         columns: &[ArrayRef],

@@ -1,10 +1,13 @@
-//! Cache misses and eviction for joins. A key is resident with all stored rows of a side, or with none.
+//! Cache misses and eviction for joins. A key is resident with all stored rows of a side, or with
+//! none.
 //!
-//! An inner join needs only the other side to insert a row. Such a blind write stays in memory until the next checkpoint. Otherwise a large side
-//! would be read again and again just to add to it.
+//! An inner join needs only the other side to insert a row. Such a blind write stays in memory
+//! until the next checkpoint. Otherwise a large side would be read again and again just to add to
+//! it.
 //!
-//! Chunks with non-resident keys are deferred until enough rows accumulate or the barrier arrives, and their keys are then read in one
-//! batch. Changes since the last checkpoint are always resident, because the tables do not have them yet.
+//! Chunks with non-resident keys are deferred until enough rows accumulate or the barrier arrives,
+//! and their keys are then read in one batch. Changes since the last checkpoint are always
+//! resident, because the tables do not have them yet.
 
 use super::{HEADS, HashJoin};
 use crate::StateRequest;
@@ -120,7 +123,8 @@ impl HashJoin {
         }
     }
 
-    /// Removes keys without rows: at once if all state is resident, otherwise at the next checkpoint.
+    /// Removes keys without rows: at once if all state is resident, otherwise at the next
+    /// checkpoint.
     pub(super) fn drop_unused_keys(&mut self, slots: impl Iterator<Item = u32>) {
         let mut unused: Vec<u32> = slots.filter(|s| self.keys.record(*s)[HEADS] == 0).collect();
         if !self.known.all() {

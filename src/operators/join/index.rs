@@ -1,6 +1,8 @@
-//! Half of an index join: at each barrier, looks the epoch's rows up in a table. See [`IndexJoinNode`] for how two halves make a join.
+//! Half of an index join: at each barrier, looks the epoch's rows up in a table. See
+//! [`IndexJoinNode`] for how two halves make a join.
 //!
-//! A left join is linear in a right side with unique keys: emit each left row padded, and for each match add the pair and retract the padded row.
+//! A left join is linear in a right side with unique keys: emit each left row padded, and for each
+//! match add the pair and retract the padded row.
 
 use super::pairs::ResidualPredicate;
 use super::streamed::StreamedTable;

@@ -1,13 +1,16 @@
-//! Hash join of two changing inputs: inner, left, right, full, semi, anti and mark, with a residual condition.
+//! Hash join of two changing inputs: inner, left, right, full, semi, anti and mark, with a residual
+//! condition.
 //!
-//! A chunk is first inserted into its own side's state and then probes the other side, a bounded number of pairs per step.
-//! The output is therefore dA x B + A x dB + dA x dB for any order of chunks. Both sides share one key table, so insert and probe
-//! need one lookup. Reading order: [`side`] (a side's rows), [`pairs`] (candidates and the condition), [`cache_miss`] (non-resident keys),
-//! [`band`] (interval index), [`skew`] (hot keys). A join over shared tables is [`index`].
+//! A chunk is first inserted into its own side's state and then probes the other side, a bounded
+//! number of pairs per step. The output is therefore dA x B + A x dB + dA x dB for any order of
+//! chunks. Both sides share one key table, so insert and probe need one lookup. Reading order:
+//! [`side`] (a side's rows), [`pairs`] (candidates and the condition), [`cache_miss`] (non-resident
+//! keys), [`band`] (interval index), [`skew`] (hot keys). A join over shared tables is [`index`].
 //!
-//! Outer sides: a row's match count is the sum of the weights of the rows that match it; while it is not positive, the row is output with NULLs, times its
-//! weight. That is a function of the two states alone, so deltas telescope even when weights are negative for a while. Semi, anti and mark joins put out
-//! nothing but such rows of their left side: [`UnpairedOutput`].
+//! Outer sides: a row's match count is the sum of the weights of the rows that match it; while it
+//! is not positive, the row is output with NULLs, times its weight. That is a function of the two
+//! states alone, so deltas telescope even when weights are negative for a while. Semi, anti and
+//! mark joins put out nothing but such rows of their left side: [`UnpairedOutput`].
 
 mod band;
 mod cache_miss;
@@ -68,7 +71,8 @@ enum UnpairedOutput {
     Marked,
 }
 
-/// Output rows as positions in the chunk and row numbers in the other side; `NIL` means NULL padding.
+/// Output rows as positions in the chunk and row numbers in the other side; `NIL` means NULL
+/// padding.
 struct JoinOutput {
     own: Vec<u32>,
     other: Vec<u32>,
@@ -249,7 +253,8 @@ impl HashJoin {
         self.key_columns[port].iter().map(|c| columns[*c].clone()).collect()
     }
 
-    /// Rows with a NULL key never match and are not stored; an outer side emits them padded at once. Returns the other rows.
+    /// Rows with a NULL key never match and are not stored; an outer side emits them padded at
+    /// once. Returns the other rows.
     fn split_null_keys(&mut self, port: usize, chunk: Chunk) -> Result<Chunk> {
         if self.null_equal {
             return Ok(chunk);
@@ -389,7 +394,8 @@ impl HashJoin {
         Ok(out)
     }
 
-    /// Joined rows, padded rows of the other side whose match status changed, and padded rows of the chunk.
+    /// Joined rows, padded rows of the other side whose match status changed, and padded rows of
+    /// the chunk.
     fn outer_output(
         &mut self,
         pending: &mut ProbeChunk,

@@ -1,4 +1,5 @@
-//! Enumerates candidate pairs with equal join keys in bounded batches, and evaluates the residual predicate on them.
+//! Enumerates candidate pairs with equal join keys in bounded batches, and evaluates the residual
+//! predicate on them.
 
 use super::band::BandInterval;
 use super::side::JoinSideState;
@@ -43,7 +44,8 @@ impl ProbeCursor {
     }
 }
 
-/// A batch of pairs; `own[k]` is the position of the walked row, `other[k]` the number of the candidate.
+/// A batch of pairs; `own[k]` is the position of the walked row, `other[k]` the number of the
+/// candidate.
 #[derive(Debug, Default)]
 pub struct CandidatePairs {
     #[allow(missing_docs)]
@@ -53,7 +55,8 @@ pub struct CandidatePairs {
 }
 
 impl CandidatePairs {
-    /// Collects up to `limit` pairs from the cursor on, and ends after `rows` rows at the latest. All rows before the cursor's are then complete.
+    /// Collects up to `limit` pairs from the cursor on, and ends after `rows` rows at the latest.
+    /// All rows before the cursor's are then complete.
     pub fn collect(
         &mut self,
         cursor: &mut ProbeCursor,
@@ -121,7 +124,8 @@ impl ResidualPredicate {
         })
     }
 
-    /// Which pairs pass; `columns` are those that it reads. Also returns the batch, for error records.
+    /// Which pairs pass; `columns` are those that it reads. Also returns the batch, for error
+    /// records.
     pub fn evaluate(
         &self,
         columns: Vec<ArrayRef>,

@@ -1,7 +1,10 @@
-//! One side of a join: its rows in an arena, chained by join key, with match counts where unmatched rows are padded.
+//! One side of a join: its rows in an arena, chained by join key, with match counts where unmatched
+//! rows are padded.
 //!
-//! A retractable side (and one whose rows may repeat) also has an index by the hash of the whole row, so that a retraction finds its row and equal
-//! rows are one row with a weight. With a stream key, the rows of a join key are indexed only once it gets a retraction, so a load builds no index.
+//! A retractable side (and one whose rows may repeat) also has an index by the hash of the whole
+//! row, so that a retraction finds its row and equal rows are one row with a weight. With a stream
+//! key, the rows of a join key are indexed only once it gets a retraction, so a load builds no
+//! index.
 
 use super::band::BandIndex;
 use crate::state::arena::RowArena;
@@ -27,7 +30,8 @@ pub struct JoinSideState {
     /// The next row with the same join key.
     pub next: Vec<u32>,
     unique: Option<WholeRowIndex>,
-    /// For each row, the sum of the weights of the rows that it matches; only where unmatched rows are padded.
+    /// For each row, the sum of the weights of the rows that it matches; only where unmatched rows
+    /// are padded.
     pub matched: Option<Vec<i64>>,
     /// The interval index of large keys, if the condition compares the sides.
     pub band: Option<BandIndex>,
@@ -41,7 +45,8 @@ struct WholeRowIndex {
     index: HashIndex,
     hashes: Vec<u32>,
     previous: Vec<u32>,
-    /// `NIL` or missing for a row that is not indexed. The rows of a key are all indexed, or none is.
+    /// `NIL` or missing for a row that is not indexed. The rows of a key are all indexed, or none
+    /// is.
     slot: Vec<u32>,
     scratch: Vec<u64>,
 }
@@ -59,7 +64,8 @@ impl WholeRowIndex {
     }
 }
 
-/// Word of a key's record: the first row of the left side (plus 1) in the lower half, of the right side in the upper.
+/// Word of a key's record: the first row of the left side (plus 1) in the lower half, of the right
+/// side in the upper.
 pub const HEADS: usize = 1;
 /// The next word: how many rows each side has.
 pub const COUNTS: usize = 2;
@@ -105,7 +111,8 @@ impl JoinSideState {
         })
     }
 
-    /// Counts a probe and indexes the key if it has become hot. Returns whether the key is in the band index.
+    /// Counts a probe and indexes the key if it has become hot. Returns whether the key is in the
+    /// band index.
     pub fn note_probe(&mut self, slot: u32, record: &[u64]) -> Result<bool> {
         let count = self.count(record);
         if self.band.as_mut().is_some_and(|band| band.note_probe(slot, count)) {
@@ -143,7 +150,8 @@ impl JoinSideState {
         record[HEADS] = record[HEADS] & !(u64::from(u32::MAX) << self.shift) | half;
     }
 
-    /// Adds rows with weights to the keys `slots`; `numbers` gets each row's number, or `NIL` where it cancelled an equal row.
+    /// Adds rows with weights to the keys `slots`; `numbers` gets each row's number, or `NIL` where
+    /// it cancelled an equal row.
     pub fn insert(
         &mut self,
         keys: &mut KeyTable,
@@ -316,8 +324,9 @@ impl JoinSideState {
         self.set_head(record, NIL);
     }
 
-    /// Evicts all rows except those of the `kept` keys, which are renumbered 0, 1, ... in order. Returns the first row of each key.
-    /// Requires that nothing has changed since the last checkpoint.
+    /// Evicts all rows except those of the `kept` keys, which are renumbered 0, 1, ... in order.
+    /// Returns the first row of each key. Requires that nothing has changed since the last
+    /// checkpoint.
     pub fn keep(&mut self, keys: &KeyTable, kept: &[u32]) -> Result<Vec<u32>> {
         let (mut rows, mut heads, mut next, mut slots) =
             (Vec::new(), Vec::with_capacity(kept.len()), Vec::new(), Vec::new());
@@ -361,7 +370,8 @@ impl JoinSideState {
         Ok(heads)
     }
 
-    /// Removes the rows that have expired. Returns the keys that have lost their last row on this side.
+    /// Removes the rows that have expired. Returns the keys that have lost their last row on this
+    /// side.
     pub fn expire(&mut self, keys: &mut KeyTable, rule: &ExpiryRule<'_>) -> Result<Vec<u32>> {
         let mut gone = self.rows.live_rows();
         let mut expired =

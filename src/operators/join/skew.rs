@@ -1,7 +1,8 @@
 //! Detects hot join keys: those with very many rows or a very large fan-out.
 //!
-//! A hot key is reported in an error record. All its rows must fit in memory, and so must an epoch's output until it is stored.
-//! If that is about to exceed the memory limit, the job fails and is quarantined so that other jobs keep running.
+//! A hot key is reported in an error record. All its rows must fit in memory, and so must an
+//! epoch's output until it is stored. If that is about to exceed the memory limit, the job fails
+//! and is quarantined so that other jobs keep running.
 
 use crate::{OpContext, row_errors};
 use arrow::array::RecordBatch;
@@ -11,7 +12,8 @@ use eddyline_types::{Error, Result, SqlState};
 
 /// Rows of a key at which it is first reported.
 const KEY_ROWS: u64 = 1 << 18;
-/// Output rows of an epoch at which they are first reported, if they are also this many times its input.
+/// Output rows of an epoch at which they are first reported, if they are also this many times its
+/// input.
 const OUTPUT_ROWS: u64 = 1 << 20;
 const FANOUT: u64 = 64;
 /// A lower bound for the memory of a buffered output row.

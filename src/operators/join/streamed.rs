@@ -1,6 +1,8 @@
-//! Reconstructs the streamed input of an index join as of the start of an epoch, from another job's table as of its end.
+//! Reconstructs the streamed input of an index join as of the start of an epoch, from another job's
+//! table as of its end.
 //!
-//! A backfill emits in key order, so each vnode was streamed up to the greatest key seen. The epoch's changes are then undone.
+//! A backfill emits in key order, so each vnode was streamed up to the greatest key seen. The
+//! epoch's changes are then undone.
 
 use crate::state::consolidation::ConsolidatedChunk;
 use crate::state::write::StateTable;
@@ -124,7 +126,8 @@ impl StreamedTable {
         Ok(filter_record_batch(found, &is_old)?)
     }
 
-    /// Ends the epoch. A checkpoint stores each position under its own vnode, so that a shard with other vnodes finds it.
+    /// Ends the epoch. A checkpoint stores each position under its own vnode, so that a shard with
+    /// other vnodes finds it.
     pub fn close(&mut self, is_checkpoint: bool) -> Result<Option<TableWrite>> {
         (self.changes, self.net) = (Vec::new(), None);
         if !is_checkpoint || self.unsaved.is_empty() {

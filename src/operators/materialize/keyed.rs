@@ -1,7 +1,8 @@
 //! Keyed: the plan proves that at most one row per key is left when an epoch is consolidated.
 //!
-//! Chunks are forwarded at once and buffered until the barrier. They are then consolidated, and each key gets a new row, a tombstone or
-//! no write. Several rows for one key mean a planner bug and fail the job. No stored state is read.
+//! Chunks are forwarded at once and buffered until the barrier. They are then consolidated, and
+//! each key gets a new row, a tombstone or no write. Several rows for one key mean a planner bug
+//! and fail the job. No stored state is read.
 
 use crate::state::consolidation::{ConsolidatedChunk, ConsolidatedRow};
 use crate::state::write::StateTable;
@@ -12,7 +13,8 @@ use eddyline_protocol::TableWrite;
 use eddyline_protocol::{Barrier, BarrierKind, TableDesc};
 use eddyline_types::{Chunk, Error, Result};
 
-/// Buffered rows that trigger consolidation within an epoch, so that memory is proportional to the number of changed keys.
+/// Buffered rows that trigger consolidation within an epoch, so that memory is proportional to the
+/// number of changed keys.
 const CONSOLIDATE_ROWS: usize = 1 << 20;
 
 /// Materializes a stream with a unique key.

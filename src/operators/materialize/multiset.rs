@@ -1,6 +1,8 @@
-//! Multiset: a relation without a key. The whole row is the key, its multiplicity is the last column of the table.
+//! Multiset: a relation without a key. The whole row is the key, its multiplicity is the last
+//! column of the table.
 //!
-//! A small table is resident with its counts (the row's bytes are the hash key). Of any other, each epoch reads the rows that it changes.
+//! A small table is resident with its counts (the row's bytes are the hash key). Of any other, each
+//! epoch reads the rows that it changes.
 
 use crate::state::arena::split_weights;
 use crate::state::keys::KeyTable;

@@ -1,7 +1,9 @@
-//! Overwrite: a base table. A new row replaces an older one with its key; a delete removes whatever row has the key; a delete of a missing key is ignored.
+//! Overwrite: a base table. A new row replaces an older one with its key; a delete removes whatever
+//! row has the key; a delete of a missing key is ignored.
 //!
-//! Rows are applied in arrival order, which is statement order. Each change is forwarded at once as -old +new, and the barrier writes the
-//! epoch's net change. This needs the old rows, so a chunk's non-resident keys are read before it is applied.
+//! Rows are applied in arrival order, which is statement order. Each change is forwarded at once as
+//! -old +new, and the barrier writes the epoch's net change. This needs the old rows, so a chunk's
+//! non-resident keys are read before it is applied.
 //!
 //! A row from a connector may also be partial or stand for TRUNCATE: see [`action`].
 

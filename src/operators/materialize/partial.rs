@@ -1,4 +1,5 @@
-//! Partial rows: change events that leave out large values which did not change. They are completed from the row that they replace.
+//! Partial rows: change events that leave out large values which did not change. They are completed
+//! from the row that they replace.
 
 use crate::linear::{FilterOperator, ProjectOperator};
 use crate::{OpContext, Operator, OperatorStep, row_errors};
@@ -17,7 +18,8 @@ pub struct PartialRows {
     keepable: Vec<usize>,
     /// The stored position of each of the connector's columns.
     read: Vec<usize>,
-    /// The column of `INCLUDE TIMESTAMP` in a CDC table. A snapshot has no commit time, so a row that it leaves as it is keeps the stored one.
+    /// The column of `INCLUDE TIMESTAMP` in a CDC table. A snapshot has no commit time, so a row
+    /// that it leaves as it is keeps the stored one.
     commit_time: Option<usize>,
     /// Computes generated columns again, from the stored columns that the connector reads.
     generated: Option<ProjectOperator>,
@@ -80,7 +82,8 @@ impl PartialRows {
 
     /// The chunk with whole rows. A partial row that replaces none becomes an error record.
     ///
-    /// `keys` numbers the key of each row. `stored` gives, by key number, the position of its row in `before`.
+    /// `keys` numbers the key of each row. `stored` gives, by key number, the position of its row
+    /// in `before`.
     pub fn complete(
         &mut self,
         chunk: &Chunk,
@@ -180,8 +183,8 @@ fn record_missing(chunk: &Chunk, row: usize, column: usize, cx: &mut OpContext) 
     if cx.errors.len() > MAX_RECORDS_PER_EPOCH {
         return;
     }
-    let message = "the change event leaves out an unchanged value, and the table has no earlier row with its key. \
-                   Set REPLICA IDENTITY FULL on the source table.";
+    let message = "the change event leaves out an unchanged value, and the table has no earlier \
+                   row with its key. Set REPLICA IDENTITY FULL on the source table.";
     cx.errors.push(ErrorRecord {
         kind: "decode".into(),
         expression: Some(chunk.schema().field(column).name().clone()),

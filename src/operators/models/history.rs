@@ -1,6 +1,7 @@
 //! `history()`: every version of a relation's rows, with the period in which it was current.
 //!
-//! All changes of an epoch get one time, taken when its barrier arrives. That is after they were made and before a query can see them.
+//! All changes of an epoch get one time, taken when its barrier arrives. That is after they were
+//! made and before a query can see them.
 
 use super::{OUTPUT_ROWS, emit};
 use crate::state::consolidation::{ConsolidatedChunk, ConsolidatedRow};

@@ -1,4 +1,5 @@
-//! ASOF JOIN. A partition holds its right rows, then its left rows, each in order of time, so a match is a binary search.
+//! ASOF JOIN. A partition holds its right rows, then its left rows, each in order of time, so a
+//! match is a binary search.
 //!
 //! A changed right row affects only the left rows between it and the next right row.
 

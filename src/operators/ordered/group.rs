@@ -1,4 +1,5 @@
-//! Aggregates without an incremental form: computed from all rows of the groups that an epoch touches.
+//! Aggregates without an incremental form: computed from all rows of the groups that an epoch
+//! touches.
 
 use super::rows::SortedPartitions;
 use crate::equality::not_distinct;

@@ -1,9 +1,11 @@
 //! Operators over rows in order: top-N, window functions, aggregates that need all rows of a group.
 //!
-//! Rows are kept sorted within partitions. An epoch's deltas are consolidated at its barrier. Each affected partition is evaluated before
-//! and after the change, and the difference is emitted. Reading order: [`rows`], [`top`], [`window`], [`running`], [`group`], [`as_of`].
+//! Rows are kept sorted within partitions. An epoch's deltas are consolidated at its barrier. Each
+//! affected partition is evaluated before and after the change, and the difference is emitted.
+//! Reading order: [`rows`], [`top`], [`window`], [`running`], [`group`], [`as_of`].
 //!
-//! Invariant: at every barrier the sum of all that was emitted is the function's result over the sum of all input.
+//! Invariant: at every barrier the sum of all that was emitted is the function's result over the
+//! sum of all input.
 
 mod as_of;
 mod group;
@@ -221,7 +223,8 @@ impl OrderedOperator {
         Ok(next)
     }
 
-    /// Queues rows with the columns that were computed for them, if the output has fields for those.
+    /// Queues rows with the columns that were computed for them, if the output has fields for
+    /// those.
     fn emit(&mut self, rows: &[u32], weights: &[i64], computed: &[ArrayRef]) -> Result<()> {
         for start in (0..rows.len()).step_by(OUTPUT_ROWS) {
             let len = OUTPUT_ROWS.min(rows.len() - start);
@@ -266,7 +269,8 @@ impl Operator for OrderedOperator {
                 OrderedPhase::Loading => {
                     self.phase = OrderedPhase::Input;
                     if self.is_partly_resident {
-                        // The last partition may not be complete. The rest of a large table is read when it is needed.
+                        // The last partition may not be complete. The rest of a large table is read
+                        // when it is needed.
                         self.partitions.keep(0)?;
                     }
                 }

@@ -1,4 +1,5 @@
-//! The rows of all partitions, each partition in order. A partition is in memory with all its rows or not at all.
+//! The rows of all partitions, each partition in order. A partition is in memory with all its rows
+//! or not at all.
 
 use crate::StateRequest;
 use crate::state::arena::{RowArena, split_weights};
@@ -133,7 +134,8 @@ impl SortedPartitions {
         Ok(Some(StateRequest::Prefixes { table: self.table.desc.id, prefixes }))
     }
 
-    /// Evicts the least recently changed partitions until about `room` remain. Requires that nothing has changed since the last checkpoint.
+    /// Evicts the least recently changed partitions until about `room` remain. Requires that
+    /// nothing has changed since the last checkpoint.
     pub fn keep(&mut self, room: usize) -> Result<()> {
         if self.partition.is_empty() {
             return Ok(());
@@ -339,8 +341,9 @@ impl SortedPartitions {
         Ok(changes)
     }
 
-    /// [`SortedPartitions::changes`] for append-only rows of which only the first `limit` of a partition matter.
-    /// Rows are chosen by their keys alone, so the other columns of those that lose are never copied.
+    /// [`SortedPartitions::changes`] for append-only rows of which only the first `limit` of a
+    /// partition matter. Rows are chosen by their keys alone, so the other columns of those that
+    /// lose are never copied.
     pub fn first_changes(
         &mut self,
         epoch: Vec<Chunk>,
@@ -403,7 +406,8 @@ impl SortedPartitions {
         Ok(changes)
     }
 
-    /// The range of a partition that a change affects. Called before and after applying it; rows outside the range are identical.
+    /// The range of a partition that a change affects. Called before and after applying it; rows
+    /// outside the range are identical.
     pub fn affected_range(&self, change: &PartitionChange, reach: RecomputeExtent) -> Range<usize> {
         let list = &self.lists[change.slot as usize];
         let Some(margin) = reach.margin else { return 0..list.len() };

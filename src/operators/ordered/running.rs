@@ -1,4 +1,5 @@
-//! Cumulative window functions. They resume from a state saved at most [`STRIDE`] rows earlier, so cost is proportional to the changed output.
+//! Cumulative window functions. They resume from a state saved at most [`STRIDE`] rows earlier, so
+//! cost is proportional to the changed output.
 
 use super::rows::{PartitionChange, SortedPartitions};
 use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int64Array};
@@ -232,7 +233,8 @@ impl RunningCalls {
         }
     }
 
-    /// Whether a change may alter values outside `part`. `state` is the state at the start of `part`. Call this before applying the change.
+    /// Whether a change may alter values outside `part`. `state` is the state at the start of
+    /// `part`. Call this before applying the change.
     pub fn shift(
         &self,
         partitions: &SortedPartitions,
@@ -273,7 +275,8 @@ impl RunningCalls {
                     after.len() != near.chunk_by(|a, b| partitions.are_peers(*a, *b)).count()
                 }
                 (CumulativeFunction::Min(_) | CumulativeFunction::Max(_), Some(changed)) => {
-                    // Later values are unaffected if an unchanged row is at least as extreme as all inserted and retracted rows.
+                    // Later values are unaffected if an unchanged row is at least as extreme as all
+                    // inserted and retracted rows.
                     let (kept, mut rest) = (
                         near.iter().filter(stays).copied().collect::<Vec<_>>(),
                         state.folded[at].clone(),
@@ -288,7 +291,8 @@ impl RunningCalls {
                     let is_inside = |total: &RunningTotal| {
                         (0..rows.len()).all(|i| total.is_beyond(what, changed.get(i)))
                     };
-                    // Saved states may then hold a retracted value, but never one as extreme as the total.
+                    // Saved states may then hold a retracted value, but never one as extreme as the
+                    // total.
                     match state.totals.as_ref().filter(|_| call.is.until == CumulativeFrameEnd::End)
                     {
                         Some(totals) => !is_inside(&totals[at]),
@@ -398,7 +402,8 @@ impl RunningCalls {
         self.saved.clear();
     }
 
-    /// Appends the values for `part` of a partition, one per duplicate of each row. `state` is the state at the start of `part`.
+    /// Appends the values for `part` of a partition, one per duplicate of each row. `state` is the
+    /// state at the start of `part`.
     pub fn values(
         &self,
         partitions: &SortedPartitions,

@@ -29,7 +29,8 @@ impl TopNDeltas {
     }
 }
 
-/// A partition's top-N rows, and the length of the list prefix that must be kept if no row is ever retracted.
+/// A partition's top-N rows, and the length of the list prefix that must be kept if no row is ever
+/// retracted.
 pub fn first_rows(rows: &SortedPartitions, slot: u32, node: &TopNNode) -> (Vec<TopNEntry>, usize) {
     let limit = node.limit.map_or(i64::MAX, |l| i64::try_from(l).unwrap_or(i64::MAX));
     let offset = i64::try_from(node.offset).unwrap_or(i64::MAX);

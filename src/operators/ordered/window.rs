@@ -1,4 +1,5 @@
-//! Window functions: computed before and after an epoch, over the rows near its changes or over their whole partitions.
+//! Window functions: computed before and after an epoch, over the rows near its changes or over
+//! their whole partitions.
 
 use super::rows::{PartitionChange, RecomputeExtent, SortedPartitions};
 use super::running::{self, RunningCalls, RunningResults, RunningState};
@@ -44,7 +45,8 @@ pub struct WindowDeltas {
 }
 
 impl WindowRows {
-    /// Appends the current rows in `part` of a partition. `state` is the state at the start of `part`.
+    /// Appends the current rows in `part` of a partition. `state` is the state at the start of
+    /// `part`.
     pub fn add(
         &mut self,
         partitions: &SortedPartitions,
@@ -149,7 +151,8 @@ impl WindowCalls {
             let (before, after) = all
                 .into_iter()
                 .fold((0, 0), |(b, a), (before, after)| (b.max(before), a.max(after)));
-            // Covers the rows whose value may change, and their frames. Rows further out evaluate the same before and after.
+            // Covers the rows whose value may change, and their frames. Rows further out evaluate
+            // the same before and after.
             (before + after).max(running.margin())
         });
         let session = calls.first().and_then(|(call, _)| call.session());
@@ -201,7 +204,8 @@ impl WindowCalls {
         Ok(part)
     }
 
-    /// The extent to recompute for a change, and the cumulative state at its start. Call this before applying the change.
+    /// The extent to recompute for a change, and the cumulative state at its start. Call this
+    /// before applying the change.
     pub fn prepare(
         &mut self,
         partitions: &SortedPartitions,
@@ -232,7 +236,8 @@ impl WindowCalls {
         self.running.forget_all();
     }
 
-    /// Evaluates all calls. A call that fails gives NULL for its partition, and the error is recorded if `cx` is given.
+    /// Evaluates all calls. A call that fails gives NULL for its partition, and the error is
+    /// recorded if `cx` is given.
     fn values(
         &self,
         partitions: &SortedPartitions,

@@ -1,10 +1,14 @@
-//! WITH RECURSIVE: maintains the least fixed point of the recursive term over the non-recursive term.
+//! WITH RECURSIVE: maintains the least fixed point of the recursive term over the non-recursive
+//! term.
 //!
-//! Input changes add or remove derivations of rows. At a barrier the result is updated by delete and rederive: rows without a
-//! well-founded derivation are deleted transitively, then rows that still have a derivation are inserted. Each change passes through
-//! the recursive term until no new ones arise. Reading order: [`term`] (the recursive term), [`rows`] (the result and its derivations).
+//! Input changes add or remove derivations of rows. At a barrier the result is updated by delete
+//! and rederive: rows without a well-founded derivation are deleted transitively, then rows that
+//! still have a derivation are inserted. Each change passes through the recursive term until no new
+//! ones arise. Reading order: [`term`] (the recursive term), [`rows`] (the result and its
+//! derivations).
 //!
-//! A recursion that does not terminate is truncated with an error record. The omitted rows keep their derivation counts.
+//! A recursion that does not terminate is truncated with an error record. The omitted rows keep
+//! their derivation counts.
 
 mod rows;
 mod term;
@@ -85,7 +89,8 @@ impl RecursionOperator {
             row: row_errors::row_json(&row, 0),
             sqlstate: SqlState::LIMIT_EXCEEDED.0.into(),
             message: format!(
-                "recursion was truncated after {} rounds and {} new rows in one epoch: it may not terminate",
+                "recursion was truncated after {} rounds and {} new rows in one epoch: it may not \
+                 terminate",
                 self.rows.rounds, self.rows.added
             ),
             ..ErrorRecord::default()

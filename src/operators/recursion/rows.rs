@@ -1,11 +1,14 @@
 //! The result of a recursion, with derivation counts.
 //!
-//! A derivation of a row is an occurrence in the non-recursive term, or a result row from which the recursive term produces it.
-//! With UNION one derivation suffices, but rows in a cycle must not keep each other alive. Each row therefore has a round, later than
-//! that of the row it was first derived from. Derivations from earlier rounds are well-founded; others are only counted. A row with no
-//! well-founded derivation is deleted. If it still has others after all deletions, it is reinserted in a later round.
+//! A derivation of a row is an occurrence in the non-recursive term, or a result row from which the
+//! recursive term produces it. With UNION one derivation suffices, but rows in a cycle must not
+//! keep each other alive. Each row therefore has a round, later than that of the row it was first
+//! derived from. Derivations from earlier rounds are well-founded; others are only counted. A row
+//! with no well-founded derivation is deleted. If it still has others after all deletions, it is
+//! reinserted in a later round.
 //!
-//! With UNION ALL a row occurs once per derivation. The round is part of its key, so there are no cycles.
+//! With UNION ALL a row occurs once per derivation. The round is part of its key, so there are no
+//! cycles.
 
 use crate::state::keys::KeyTable;
 use crate::state::write::StateTable;
@@ -125,7 +128,8 @@ impl RecursionResult {
         self.schema.fields().len() + usize::from(!self.distinct)
     }
 
-    /// Counts derivations from the non-recursive term (`first`), or from the recursive term, whose rows carry their parent's round.
+    /// Counts derivations from the non-recursive term (`first`), or from the recursive term, whose
+    /// rows carry their parent's round.
     pub fn derive(&mut self, chunk: &Chunk, first: bool) -> Result<()> {
         let width = self.schema.fields().len();
         let rounds: Int64Array = if first {
@@ -190,7 +194,8 @@ impl RecursionResult {
         held - before
     }
 
-    /// Deletes rows without a well-founded derivation. Returns a chunk for the recursive term, or `None` when done.
+    /// Deletes rows without a well-founded derivation. Returns a chunk for the recursive term, or
+    /// `None` when done.
     pub fn remove_unfounded(&mut self) -> Result<Option<Chunk>> {
         let mut gone = Vec::new();
         while gone.len() < ROWS
@@ -238,7 +243,8 @@ impl RecursionResult {
         }
     }
 
-    /// Requeues omitted rows if derivations were retracted since, because they may now fit the limit.
+    /// Requeues omitted rows if derivations were retracted since, because they may now fit the
+    /// limit.
     pub fn retry(&mut self) -> bool {
         if !std::mem::take(&mut self.shrunk) || self.lacking.is_empty() {
             return false;
@@ -252,7 +258,8 @@ impl RecursionResult {
         true
     }
 
-    /// Inserts derived rows. Returns a chunk for the recursive term, or `None` when done. With `full`, rows are only removed.
+    /// Inserts derived rows. Returns a chunk for the recursive term, or `None` when done. With
+    /// `full`, rows are only removed.
     pub fn add_derived(&mut self, max_rounds: u64, full: bool) -> Result<Option<Chunk>> {
         let mut changes = Vec::new();
         while changes.len() < ROWS

@@ -1,4 +1,5 @@
-//! The recursive term: a chain of operators over result rows, which carry their round as the last column.
+//! The recursive term: a chain of operators over result rows, which carry their round as the last
+//! column.
 
 use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows};
 use eddyline_protocol::Barrier;
@@ -105,7 +106,8 @@ impl RecursiveTerm {
             .supply(rows, cx)
     }
 
-    /// Closes the epoch in every operator. This emits nothing, because linear operators and joins process each chunk immediately.
+    /// Closes the epoch in every operator. This emits nothing, because linear operators and joins
+    /// process each chunk immediately.
     pub fn barrier(&mut self, barrier: &Barrier, cx: &mut OpContext) -> Result<()> {
         self.steps.iter_mut().try_for_each(|s| s.operator.barrier(barrier, cx))?;
         self.open_all();

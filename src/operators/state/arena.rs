@@ -1,6 +1,8 @@
-//! Rows by number: columnar values, a weight and a chain link per row. Numbers of removed rows are used again.
+//! Rows by number: columnar values, a weight and a chain link per row. Numbers of removed rows are
+//! used again.
 //!
-//! An arena knows which rows changed since the last checkpoint. A removed row keeps its values until then, because its table key is needed for the tombstone.
+//! An arena knows which rows changed since the last checkpoint. A removed row keeps its values
+//! until then, because its table key is needed for the tombstone.
 
 use super::column::{ArenaColumn, NIL, keep_fixed};
 use super::write::StateTable;
@@ -81,7 +83,8 @@ impl RowArena {
         &self.weights
     }
 
-    /// Adds rows with their weights (`None`: 1 each); their numbers are put into `rows`. `persisted`: they come from the table.
+    /// Adds rows with their weights (`None`: 1 each); their numbers are put into `rows`.
+    /// `persisted`: they come from the table.
     pub fn insert(
         &mut self,
         columns: &[ArrayRef],
@@ -121,7 +124,8 @@ impl RowArena {
         self.live -= 1;
     }
 
-    /// The same for a row that equals an earlier one, which stands for it from now on, also in the table.
+    /// The same for a row that equals an earlier one, which stands for it from now on, also in the
+    /// table.
     pub fn forget_copy(&mut self, row: u32, earlier: u32) {
         if self.flags[row as usize] & PERSISTED == 0 {
             return self.forget(row);
@@ -177,7 +181,8 @@ impl RowArena {
         self.columns.iter().map(|c| c.gather(rows)).collect()
     }
 
-    /// The writes of all changes since the last checkpoint. Their strings replace the arena's own, so that memory holds them once.
+    /// The writes of all changes since the last checkpoint. Their strings replace the arena's own,
+    /// so that memory holds them once.
     pub fn checkpoint(&mut self, table: &StateTable) -> Result<Vec<TableWrite>> {
         let changes = self.changes();
         let writes = table.write_rows(&changes.rows, &changes.deleted, &|column, rows| {
@@ -193,7 +198,8 @@ impl RowArena {
         Ok(writes.into_iter().map(|(write, _)| write).collect())
     }
 
-    /// What changed since the last checkpoint: rows to put and rows to remove. Call `checkpointed` after writing them.
+    /// What changed since the last checkpoint: rows to put and rows to remove. Call `checkpointed`
+    /// after writing them.
     pub fn changes(&self) -> ArenaChanges {
         let mut changes = ArenaChanges::default();
         for row in &self.changed {
@@ -221,7 +227,8 @@ impl RowArena {
         self.columns.iter_mut().for_each(ArenaColumn::compact);
     }
 
-    /// Evicts all rows except `kept`, which are renumbered 0, 1, ... in order. Requires that nothing has changed since the last checkpoint.
+    /// Evicts all rows except `kept`, which are renumbered 0, 1, ... in order. Requires that
+    /// nothing has changed since the last checkpoint.
     pub fn keep(&mut self, kept: &[u32]) {
         self.columns.iter_mut().for_each(|column| column.keep(kept));
         keep_fixed(&mut self.weights, kept);

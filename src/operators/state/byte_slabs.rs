@@ -43,7 +43,8 @@ pub struct ByteSlabs {
     slabs: Vec<ByteSlab>,
     /// The slab that takes new values.
     current: usize,
-    /// Empty slabs. They keep their memory for one checkpoint interval, since fresh pages cost more than filling them.
+    /// Empty slabs. They keep their memory for one checkpoint interval, since fresh pages cost more
+    /// than filling them.
     spare: Vec<usize>,
     /// Slabs without memory.
     vacant: Vec<usize>,
@@ -185,7 +186,8 @@ impl ByteSlabs {
         self.rewrite();
     }
 
-    /// Copies the live values to new slabs. It runs when memory is short, so each old slab is freed before the next is read.
+    /// Copies the live values to new slabs. It runs when memory is short, so each old slab is freed
+    /// before the next is read.
     fn rewrite(&mut self) {
         let ByteSlabs { slabs, mut spans, .. } = std::mem::take(self);
         let mut rows_by_slab = vec![Vec::new(); slabs.len()];

@@ -1,7 +1,8 @@
 //! One column of a row arena: values by row number, gathered back into Arrow arrays.
 //!
-//! Fixed-width values sit in plain vectors of their width, so a read is one index; strings and binaries are references into one byte vector;
-//! every other type is kept as arrow-row bytes. Slots are reused, so memory follows the number of live rows.
+//! Fixed-width values sit in plain vectors of their width, so a read is one index; strings and
+//! binaries are references into one byte vector; every other type is kept as arrow-row bytes. Slots
+//! are reused, so memory follows the number of live rows.
 
 use super::byte_slabs::ByteSlabs;
 use arrow::array::{
@@ -42,8 +43,8 @@ pub struct ArenaColumn {
     rows: usize,
 }
 
-/// The values of a fixed-width array as integers of that width. An array is aligned only for its own type: 16-byte intervals read from
-/// a file may be 8-byte aligned.
+/// The values of a fixed-width array as integers of that width. An array is aligned only for its
+/// own type: 16-byte intervals read from a file may be 8-byte aligned.
 macro_rules! typed {
     ($data:expr, $width:ty) => {
         &aligned_for::<$width>(&$data.buffers()[0]).typed_data::<$width>()
@@ -131,7 +132,8 @@ impl ArenaColumn {
         Ok(())
     }
 
-    /// Refers to the bytes of an array that [`ArenaColumn::gather`] has made of these slots, in place of its own copy.
+    /// Refers to the bytes of an array that [`ArenaColumn::gather`] has made of these slots, in
+    /// place of its own copy.
     pub fn share(&mut self, gathered: &ArrayRef, slots: &[u32]) {
         if let ColumnStorage::Blob(blob) = &mut self.values {
             blob.share(&gathered.to_data().buffers()[1], slots);

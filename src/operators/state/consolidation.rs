@@ -1,4 +1,5 @@
-//! Consolidation: sorts an epoch's deltas by table key, sums the weights of equal rows and drops rows whose weight is zero.
+//! Consolidation: sorts an epoch's deltas by table key, sums the weights of equal rows and drops
+//! rows whose weight is zero.
 
 use super::write::StateTable;
 use arrow::array::{BinaryArray, UInt32Array};
@@ -31,7 +32,8 @@ pub struct ConsolidatedRow {
 }
 
 impl ConsolidatedChunk {
-    /// Consolidates `chunks`. A key may keep several distinct rows, such as an old and a new version.
+    /// Consolidates `chunks`. A key may keep several distinct rows, such as an old and a new
+    /// version.
     pub fn of(
         table: &StateTable,
         schema: &SchemaRef,
@@ -52,7 +54,8 @@ impl ConsolidatedChunk {
         Ok(ConsolidatedChunk { rows, keys, order })
     }
 
-    /// Consolidates what has come of a large commit so far. Returns whether it is small enough to wait for the rest.
+    /// Consolidates what has come of a large commit so far. Returns whether it is small enough to
+    /// wait for the rest.
     pub fn hold(table: &StateTable, schema: &SchemaRef, chunks: &mut Vec<Chunk>) -> Result<bool> {
         let limit = Self::hold_limit();
         let bytes = |chunks: &[Chunk]| chunks.iter().map(Chunk::size_bytes).sum::<usize>();
@@ -98,7 +101,8 @@ fn sum_equal_rows(rows: &Chunk, order: &[ConsolidatedRow]) -> Result<Vec<Consoli
         let first = kept.len();
         let start = next;
         next += group.len();
-        // A key usually has two rows, old and new. Index larger groups to avoid quadratic cost for hot keys.
+        // A key usually has two rows, old and new. Index larger groups to avoid quadratic cost for
+        // hot keys.
         let mut index = (group.len() > 16).then(BTreeMap::new);
         for (k, left) in group.iter().enumerate() {
             let row = bytes.row(start + k);

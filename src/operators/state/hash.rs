@@ -11,7 +11,8 @@ const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 /// Stands for NULL.
 const NULL_HASH: u64 = 0x5851_f42d_4c95_7f2d;
 
-/// Mixes one 64-bit value into a hash: a folded 128-bit product, so all bits of the input reach all bits of the result.
+/// Mixes one 64-bit value into a hash: a folded 128-bit product, so all bits of the input reach all
+/// bits of the result.
 #[inline(always)]
 pub fn mix(state: u64, value: u64) -> u64 {
     let product = u128::from(state ^ value ^ 0x2545_f491_4f6c_dd1d) * u128::from(MULTIPLIER);

@@ -1,7 +1,7 @@
 //! An open-addressing index from 32-bit hashes to numbers. The caller compares keys.
 //!
-//! An 8-byte entry has the number plus 1 in its upper half and the hash in its lower half. The home position is the hash's low bits,
-//! so growth and removal move entries without reading their keys.
+//! An 8-byte entry has the number plus 1 in its upper half and the hash in its lower half. The home
+//! position is the hash's low bits, so growth and removal move entries without reading their keys.
 
 /// An entry that is free.
 pub const EMPTY: u64 = 0;
@@ -33,7 +33,8 @@ impl HashIndex {
         self.len
     }
 
-    /// The entry at a hash's home position: a hint for searches of many hashes, to be read in one pass.
+    /// The entry at a hash's home position: a hint for searches of many hashes, to be read in one
+    /// pass.
     #[inline(always)]
     pub fn home(&self, hash: u32) -> u64 {
         self.entries[hash as usize & (self.entries.len() - 1)]
@@ -109,7 +110,8 @@ impl HashIndex {
             assert!(self.entries[hole] != EMPTY, "the number is in the index");
             hole = (hole + 1) & mask;
         }
-        // Backward-shift deletion: later entries fill the hole unless that would put them before their home position.
+        // Backward-shift deletion: later entries fill the hole unless that would put them before
+        // their home position.
         let mut at = hole;
         loop {
             at = (at + 1) & mask;

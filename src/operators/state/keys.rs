@@ -1,8 +1,9 @@
 //! Key -> record: an open-addressing table whose records are rows of 64-bit words.
 //!
-//! One 8-byte index entry holds 32 bits of the hash and the record's number; word 0 of a record is the key itself (one integer-like column) or a
-//! reference into a byte arena (any other key, as arrow-row bytes). The rest of a record belongs to the caller, so a hit costs two
-//! cache misses. Lookups run over whole chunks in passes of independent loads, which the processor overlaps.
+//! One 8-byte index entry holds 32 bits of the hash and the record's number; word 0 of a record is
+//! the key itself (one integer-like column) or a reference into a byte arena (any other key, as
+//! arrow-row bytes). The rest of a record belongs to the caller, so a hit costs two cache misses.
+//! Lookups run over whole chunks in passes of independent loads, which the processor overlaps.
 //! NULL is a key like any other. Floats are made canonical first (-0 = 0, one NaN).
 
 use super::hash;
@@ -246,7 +247,8 @@ impl KeyTable {
                 continue;
             }
             let (hash, key) = (s.hashes[i], s.keys[i]);
-            // The entry and the key were read in the passes before; only a miss or a collision goes on probing.
+            // The entry and the key were read in the passes before; only a miss or a collision goes
+            // on probing.
             match HashIndex::number(s.entries[i], hash) {
                 Some(slot) if s.found[i] == key => slots.push(slot),
                 Some(_) | None => {
@@ -311,7 +313,8 @@ impl KeyTable {
         Ok(())
     }
 
-    /// Reads the first index entry of every row, then word 0 of the record that it names: independent loads that overlap.
+    /// Reads the first index entry of every row, then word 0 of the record that it names:
+    /// independent loads that overlap.
     fn touch(&self, s: &mut LookupBuffers) {
         s.entries.clear();
         s.entries.extend(s.hashes.iter().map(|h| self.index.home(*h)));
@@ -411,7 +414,8 @@ impl KeyTable {
         self.record_mut(slot)[0] = 0;
     }
 
-    /// Frees the records that `keep` rejects, which must include the unused ones. The others are renumbered in order.
+    /// Frees the records that `keep` rejects, which must include the unused ones. The others are
+    /// renumbered in order.
     pub fn retain(&mut self, mut keep: impl FnMut(&[u64]) -> bool) {
         if matches!(self.kind, KeyStorage::Unit) {
             return;
@@ -491,7 +495,8 @@ impl KeyTable {
         });
     }
 
-    /// Reclaims the bytes of removed keys if there are enough. `live` tells whether a record is in use.
+    /// Reclaims the bytes of removed keys if there are enough. `live` tells whether a record is in
+    /// use.
     pub fn compact(&mut self, live: impl Fn(&[u64]) -> bool) {
         let stride = self.stride;
         let KeyStorage::Bytes { arena, garbage, .. } = &mut self.kind else { return };

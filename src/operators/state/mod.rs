@@ -1,7 +1,9 @@
-//! In-memory state: hash tables over keys, columnar row arenas, and the way they are written to state tables.
+//! In-memory state: hash tables over keys, columnar row arenas, and the way they are written to
+//! state tables.
 //!
-//! Reading order: [`keys`] (key -> record of words), [`arena`] (columnar rows), [`hash`] (column hashing), [`mod@write`] (sorted table writes),
-//! [`consolidation`] (consolidation). For partly resident state: [`resident_keys`], [`eviction`] and [`deferred_chunks`].
+//! Reading order: [`keys`] (key -> record of words), [`arena`] (columnar rows), [`hash`] (column
+//! hashing), [`mod@write`] (sorted table writes), [`consolidation`] (consolidation). For partly
+//! resident state: [`resident_keys`], [`eviction`] and [`deferred_chunks`].
 //! Nothing here knows operators or SQL.
 
 pub mod arena;

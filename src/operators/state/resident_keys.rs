@@ -5,7 +5,8 @@ use super::eviction::EvictionOrder;
 /// The residency of the keys of a `KeyTable`, by record number.
 #[derive(Debug, Default)]
 pub struct ResidentKeys {
-    /// The checkpoint number (from 1) of each key's last use; 0: not resident. `None`: all state is resident, so a missing key is new.
+    /// The checkpoint number (from 1) of each key's last use; 0: not resident. `None`: all state is
+    /// resident, so a missing key is new.
     times: Option<Vec<u32>>,
     checkpoints: u32,
 }
@@ -50,7 +51,8 @@ impl ResidentKeys {
         self.checkpoints = self.checkpoints.saturating_add(1);
     }
 
-    /// Keeps about `room` of `slots` (ascending), the most recently used, and renumbers them 0, 1, ...
+    /// Keeps about `room` of `slots` (ascending), the most recently used, and renumbers them 0, 1,
+    /// ...
     pub fn keep(&mut self, slots: impl Iterator<Item = u32> + Clone, room: usize) -> Vec<u32> {
         let old = self.times.take();
         let time =

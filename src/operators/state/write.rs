@@ -43,8 +43,8 @@ impl StateTable {
         Ok(RecordBatch::try_new_with_options(self.desc.schema.clone(), columns, &options)?)
     }
 
-    /// A write of rows in any order. `deleted` says which are removed. Of several rows with one key a put wins over a delete;
-    /// two puts of one key are an error: the plan's key is not unique.
+    /// A write of rows in any order. `deleted` says which are removed. Of several rows with one key
+    /// a put wins over a delete; two puts of one key are an error: the plan's key is not unique.
     pub fn write(&self, columns: Vec<ArrayRef>, deleted: &[bool]) -> Result<Option<TableWrite>> {
         let rows = deleted.len();
         if rows == 0 {
@@ -60,7 +60,8 @@ impl StateTable {
         Ok(Some(TableWrite { table: self.desc.id, keys, rows: batch, tombstones }))
     }
 
-    /// Writes rows given by number, in key order and in batches, copying each row once. `gather` returns one table column for some rows.
+    /// Writes rows given by number, in key order and in batches, copying each row once. `gather`
+    /// returns one table column for some rows.
     /// `deleted` is as in [`StateTable::write`]. Each batch comes with the numbers of its rows.
     pub fn write_rows(
         &self,

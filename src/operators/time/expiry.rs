@@ -1,8 +1,11 @@
-//! State cleanup: wraps an operator and removes the rows of its tables that no later input can touch.
+//! State cleanup: wraps an operator and removes the rows of its tables that no later input can
+//! touch.
 //!
-//! At a checkpoint the operator deletes the expired rows that it has in memory, so short-lived rows are never written. If memory does not hold the whole table,
-//! a sweep follows from the next barrier on: it scans the table in bounded steps and writes tombstones. A restart may interrupt it, since expired rows are harmless.
-//! Both cost time proportional to the live state, so they are amortized over input rows or elapsed time.
+//! At a checkpoint the operator deletes the expired rows that it has in memory, so short-lived rows
+//! are never written. If memory does not hold the whole table, a sweep follows from the next
+//! barrier on: it scans the table in bounded steps and writes tombstones. A restart may interrupt
+//! it, since expired rows are harmless. Both cost time proportional to the live state, so they are
+//! amortized over input rows or elapsed time.
 
 use super::barrier_micros;
 use super::derive::CompiledBound;
@@ -36,7 +39,8 @@ impl ExpiryRule<'_> {
         self.expiry.table
     }
 
-    /// Which rows have expired. They are in the table's order within each partition; unless `is_complete`, the last partition may go on.
+    /// Which rows have expired. They are in the table's order within each partition; unless
+    /// `is_complete`, the last partition may go on.
     pub fn select(
         &self,
         rows: usize,

@@ -1,8 +1,9 @@
 //! The dynamic filter: compares a column with the clock, a watermark or a scalar subquery.
 //!
-//! At a barrier the bound moves first, and only the stored rows that it crosses are emitted. Then the epoch's changes are filtered by the new bound.
-//! A clock or watermark only rises, so the state is a timer queue: a row is removed when the bound passes it. After a long outage the
-//! backlog is drained over several epochs, never splitting rows with equal values.
+//! At a barrier the bound moves first, and only the stored rows that it crosses are emitted. Then
+//! the epoch's changes are filtered by the new bound. A clock or watermark only rises, so the state
+//! is a timer queue: a row is removed when the bound passes it. After a long outage the backlog is
+//! drained over several epochs, never splitting rows with equal values.
 
 use super::derive::CompiledBound;
 use super::ranges::{NetChanges, RangeRows, TOP, cut, cut_below, from_table_key, value_of};
@@ -285,7 +286,8 @@ impl DynamicFilter {
         )))
     }
 
-    /// The stored weights of the epoch's rows as far as they are known, and a request for the others.
+    /// The stored weights of the epoch's rows as far as they are known, and a request for the
+    /// others.
     fn stored(&self, net: &NetChanges) -> Result<(Vec<i64>, Option<StateRequest>)> {
         let mut unknown = Vec::new();
         let weight = |at: usize| match (net.keys.value(at), net.rows.weight(at)) {
@@ -376,7 +378,9 @@ impl DynamicFilter {
                 }
             }
             _ => {
-                return Err(Error::internal("a dynamic filter got state that it had not asked for"));
+                return Err(Error::internal(
+                    "a dynamic filter got state that it had not asked for",
+                ));
             }
         }
         Ok(())

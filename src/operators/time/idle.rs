@@ -1,6 +1,7 @@
 //! How far an idle input follows the inputs that it shares a window with.
 //!
-//! It is treated as if it had seen a row at the other input's event time, in its own unit, and keeps its declared lateness behind that.
+//! It is treated as if it had seen a row at the other input's event time, in its own unit, and
+//! keeps its declared lateness behind that.
 //! It moves no further than the windows need to close, so a row in an open window is never late.
 
 use super::derive::{CompiledBound, CompiledStep, CompiledTerm, apply};
@@ -8,7 +9,8 @@ use eddyline_protocol::plan::TimeStep;
 use eddyline_protocol::watermark::{ENDED, UNKNOWN, Watermark};
 use eddyline_types::Result;
 
-/// The input that the idle ones of a bound follow: the slowest active one, or the most advanced if all are idle.
+/// The input that the idle ones of a bound follow: the slowest active one, or the most advanced if
+/// all are idle.
 pub(super) struct LeadingInput<'a> {
     term: &'a CompiledTerm,
     pub watermark: &'a Watermark,
@@ -21,7 +23,8 @@ fn progress(watermark: &Watermark) -> i64 {
     watermark.active.as_ref().map_or(watermark.high, |(time, _)| *time)
 }
 
-/// The least time in `(above, most]` that the steps take to `target` or beyond, by binary search; `most` if there is none.
+/// The least time in `(above, most]` that the steps take to `target` or beyond, by binary search;
+/// `most` if there is none.
 fn invert(steps: &[CompiledStep], target: i64, mut above: i64, mut most: i64) -> Result<i64> {
     while above.abs_diff(most) > 1 {
         let middle = above.midpoint(most);
@@ -96,7 +99,8 @@ impl<'a> LeadingInput<'a> {
     }
 }
 
-/// Raises the watermark `time` of an input as far as it has to go for the windows of a bound to close.
+/// Raises the watermark `time` of an input as far as it has to go for the windows of a bound to
+/// close.
 pub(super) fn closing_time(
     bound: &CompiledBound,
     own: &Watermark,

@@ -1,8 +1,9 @@
 //! Combines the split watermarks of an input and diverts late rows to the errors table.
 //!
-//! Every shard receives all split watermarks at every barrier, so all shards agree. A row is late if it is below the last barrier's
-//! watermark. Downstream, a watermark is a strict lower bound, even when an idle input resumes with old rows.
-//! A row that the engine has stamped with `proctime()` is never late: its time is raised to the watermark.
+//! Every shard receives all split watermarks at every barrier, so all shards agree. A row is late
+//! if it is below the last barrier's watermark. Downstream, a watermark is a strict lower bound,
+//! even when an idle input resumes with old rows. A row that the engine has stamped with
+//! `proctime()` is never late: its time is raised to the watermark.
 
 use super::barrier_micros;
 use super::derive::CompiledBound;
@@ -43,8 +44,9 @@ impl RowRejector {
     }
 
     fn reset_record(&self) -> ErrorRecord {
-        let message = "an earlier release stored the watermark of an input in another input's unit, and it has been reset. \
-                       Rows may be missing from the result: create the view again.";
+        let message = "an earlier release stored the watermark of an input in another input's \
+                       unit, and it has been reset. Rows may be missing from the result: create \
+                       the view again.";
         ErrorRecord {
             kind: "watermark".into(),
             source_position: Some(self.position.clone()),

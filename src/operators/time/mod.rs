@@ -1,8 +1,10 @@
 //! Operators that act on time.
 //!
-//! A watermark starts in [`splits`], is settled across shards in [`late`], and is carried to other columns by [`mod@derive`]. It releases closed windows in
-//! [`filter`], whose state is [`ranges`], and cleans state in [`expiry`]. [`temporal`] joins by processing time.
-//! `sinks` tracks the sinks into a table, `idle` lets idle inputs follow others, and `unit_check` checks watermarks that older releases saved.
+//! A watermark starts in [`splits`], is settled across shards in [`late`], and is carried to other
+//! columns by [`mod@derive`]. It releases closed windows in [`filter`], whose state is [`ranges`],
+//! and cleans state in [`expiry`]. [`temporal`] joins by processing time.
+//! `sinks` tracks the sinks into a table, `idle` lets idle inputs follow others, and `unit_check`
+//! checks watermarks that older releases saved.
 
 pub mod derive;
 pub mod expiry;
@@ -25,7 +27,8 @@ use std::sync::Arc;
 /// Rows of an output chunk.
 const OUTPUT_ROWS: usize = 4096;
 
-/// `now()` in a view, in microseconds since 1970. Epochs never go back, whatever the wall clock does.
+/// `now()` in a view, in microseconds since 1970. Epochs never go back, whatever the wall clock
+/// does.
 fn barrier_micros(barrier: &Barrier) -> u64 {
     barrier.epoch.millis().saturating_mul(1000)
 }

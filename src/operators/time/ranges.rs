@@ -1,6 +1,8 @@
-//! Rows in the order of one column, in a table that is written at every barrier. Memory holds all rows of one range of keys, near the bound.
+//! Rows in the order of one column, in a table that is written at every barrier. Memory holds all
+//! rows of one range of keys, near the bound.
 //!
-//! A key is the value, a hash of the row, and the vnode. The table has the vnode first, so extending the range reads a page of each vnode.
+//! A key is the value, a hash of the row, and the vnode. The table has the vnode first, so
+//! extending the range reads a page of each vnode.
 //! A *cut* is any byte string: it divides the keys below it from the others.
 
 use crate::state::arena::{RowArena, split_weights};
@@ -24,7 +26,8 @@ use xxhash_rust::xxh3::xxh3_128;
 const SUFFIX: usize = 16 + 2;
 /// The cut above all keys. The empty one is below all.
 pub const TOP: &[u8] = &[0xff; 64];
-/// Minimum page size per vnode. The range grows only as far as the shortest page reaches, so tiny pages waste reads.
+/// Minimum page size per vnode. The range grows only as far as the shortest page reaches, so tiny
+/// pages waste reads.
 const MIN_PAGE_ROWS: usize = 16;
 /// What a cached key costs besides its bytes.
 const ENTRY_BYTES: usize = 48;

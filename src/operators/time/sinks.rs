@@ -1,4 +1,5 @@
-//! The event time of the sinks that write into one table. Like the partitions of a topic, the slowest that is not idle holds the watermark.
+//! The event time of the sinks that write into one table. Like the partitions of a topic, the
+//! slowest that is not idle holds the watermark.
 
 use eddyline_protocol::watermark::{UNKNOWN, WatermarkEffect};
 use eddyline_types::{ObjectId, Result};
@@ -59,7 +60,8 @@ impl SinkWatermarks {
         true
     }
 
-    /// The sinks' watermark at the end of an epoch. Those without a write after `idle_before` become idle.
+    /// The sinks' watermark at the end of an epoch. Those without a write after `idle_before`
+    /// become idle.
     pub fn settle(
         &mut self,
         idle_before: u64,

@@ -1,7 +1,7 @@
 //! A watermark for each split of a reader, or for the statements of a table.
 //!
-//! A split becomes idle only on evidence: a batch that was read after the timeout and does not list it as backlog. A reader that is blocked, paused or
-//! disconnected gives no such batch.
+//! A split becomes idle only on evidence: a batch that was read after the timeout and does not list
+//! it as backlog. A reader that is blocked, paused or disconnected gives no such batch.
 
 use super::late::RowRejector;
 use super::sinks::SinkWatermarks;
@@ -67,7 +67,8 @@ fn watermark_at(expr: &UnaryExpr, time: i64) -> Result<Option<i64>> {
     )?))
 }
 
-/// How far an expression stays behind its column. It is measured at the end of 1969, where months and truncation lag most.
+/// How far an expression stays behind its column. It is measured at the end of 1969, where months
+/// and truncation lag most.
 fn lateness(expr: &UnaryExpr) -> Result<i64> {
     const PROBE: i64 = -1;
     Ok(watermark_at(expr, PROBE)?.map_or(0, |time| PROBE.saturating_sub(time).max(0)))
@@ -282,7 +283,8 @@ impl Operator for SplitWatermarks {
 
     fn barrier(&mut self, barrier: &Barrier, cx: &mut OpContext) -> Result<()> {
         if self.table.is_none() {
-            // All queued statements are in this epoch, so the barrier proves that there is no backlog.
+            // All queued statements are in this epoch, so the barrier proves that there is no
+            // backlog.
             let now = barrier_micros(barrier);
             self.release_deferred(now)?;
             if std::mem::replace(&mut self.reader, ReaderState::Reading) == ReaderState::Silent {

@@ -1,7 +1,8 @@
 //! The temporal join: looks rows up in another job's table, and keeps no copy of it.
 //!
-//! An epoch's rows are joined at its barrier, so they see all changes to the table in that epoch. For retractable input the output is
-//! stored, so a retraction undoes it even if the table has changed. Among duplicates, the newest is retracted first.
+//! An epoch's rows are joined at its barrier, so they see all changes to the table in that epoch.
+//! For retractable input the output is stored, so a retraction undoes it even if the table has
+//! changed. Among duplicates, the newest is retracted first.
 
 use super::OUTPUT_ROWS;
 use crate::join::pairs::ResidualPredicate;
@@ -26,7 +27,8 @@ use eddyline_types::{Chunk, Error, Result, TableId};
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
-/// Columns of the stored output between a row's identity and the output's own: epoch, copy and match.
+/// Columns of the stored output between a row's identity and the output's own: epoch, copy and
+/// match.
 const NUMBERS: usize = 3;
 
 /// What was emitted, by the row that caused it.
@@ -318,7 +320,8 @@ impl Operator for TemporalJoin {
 
     fn barrier(&mut self, barrier: &Barrier, cx: &mut OpContext) -> Result<()> {
         self.epoch = barrier.epoch.0 as i64;
-        // The rest of a large commit may change the table, or cancel these rows out. A higher watermark would make them late.
+        // The rest of a large commit may change the table, or cancel these rows out. A higher
+        // watermark would make them late.
         let before = std::mem::replace(
             &mut self.watermarks,
             cx.watermarks.iter().map(|watermark| watermark.low).collect(),

@@ -1,6 +1,7 @@
 //! Recognizes a stored watermark in the wrong unit.
 //!
-//! Releases up to cabf067 let an idle input follow another one without converting units, so a date could get a timestamp's microseconds.
+//! Releases up to cabf067 let an idle input follow another one without converting units, so a date
+//! could get a timestamp's microseconds.
 
 use super::derive::{CompiledBound, apply};
 use arrow::datatypes::DataType;
@@ -12,14 +13,16 @@ use eddyline_types::Result;
 /// The year 10000 in days since 1970.
 const MAX_DAYS: i64 = 2_932_897;
 const MAX_MICROS: i64 = MAX_DAYS * 86_400_000_000;
-/// No time in seconds or milliseconds is as large, and every time in microseconds since 1974 is larger.
+/// No time in seconds or milliseconds is as large, and every time in microseconds since 1974 is
+/// larger.
 const LEAST_MICROS: i64 = 100_000_000_000_000;
 
 /// Tests the stored watermark of one column.
 pub(super) struct UnitCheck {
     data_type: DataType,
     origin: u32,
-    /// The terms that convert between integers and timestamps: the column's own, and those of the inputs that it follows.
+    /// The terms that convert between integers and timestamps: the column's own, and those of the
+    /// inputs that it follows.
     conversions: CompiledBound,
 }
 

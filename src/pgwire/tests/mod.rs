@@ -27,7 +27,8 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio_postgres::{NoTls, SimpleQueryMessage};
 
-/// Understands: `rows N`, `echo TYPE...`, `fail`, `fail after N`, `sleep`, `begin`, `commit`, `notice`, `set`, `copyin`, `copyout N`, nothing else.
+/// Understands: `rows N`, `echo TYPE...`, `fail`, `fail after N`, `sleep`, `begin`, `commit`,
+/// `notice`, `set`, `copyin`, `copyout N`, nothing else.
 #[derive(Clone, Default)]
 struct FakeSessionFactory(Arc<FakeEngineState>);
 

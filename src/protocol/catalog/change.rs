@@ -1,4 +1,5 @@
-//! The catalog changes that sessions propose to meta. Variants are stored by position, so new ones go at the end.
+//! The catalog changes that sessions propose to meta. Variants are stored by position, so new ones
+//! go at the end.
 
 use super::{ColumnDef, ConnectionDef, Notification, Relation, SecretDef};
 use crate::plan::FragmentGraph;
@@ -106,7 +107,8 @@ pub enum CatalogChange {
         /// The grantees, which may include PUBLIC.
         roles: Vec<String>,
     },
-    /// Retains a relation's changes for a change feed until `until_ms`. Times are Unix milliseconds.
+    /// Retains a relation's changes for a change feed until `until_ms`. Times are Unix
+    /// milliseconds.
     Follow { relation: ObjectId, now_ms: u64, until_ms: u64 },
     /// Stores the position of a subscription's cursor.
     SetCursor {
@@ -134,21 +136,23 @@ pub enum CatalogChange {
         source: ObjectId,
         is_incomplete: bool,
     },
-    /// The changes of a transaction, in order: all or none. The variants from here to `Notify` occur only in a batch.
+    /// The changes of a transaction, in order: all or none. The variants from here to `Notify`
+    /// occur only in a batch.
     Batch(#[serde(serialize_with = "crate::codec::needs::<15, _, _>")] Vec<CatalogChange>),
     /// Makes staged relations visible by name.
     Publish(Vec<ObjectId>),
     /// DROP of relations; refused while others depend on them.
     Drop(Vec<ObjectId>),
-    /// Refused unless a relation still has this name, these columns and these constraints. If it is given with its connector, the
-    /// options and the definition count too.
+    /// Refused unless a relation still has this name, these columns and these constraints. If it is
+    /// given with its connector, the options and the definition count too.
     Expect {
         /// As the transaction saw it.
         relation: Box<Relation>,
         /// If set, the relation may have no other dependents.
         readers: Option<Vec<ObjectId>>,
     },
-    /// Staged relations take the places of old ones, which are staged in turn: statements that have found them can still read them.
+    /// Staged relations take the places of old ones, which are staged in turn: statements that have
+    /// found them can still read them.
     Supersede {
         /// Old and new.
         pairs: Vec<(ObjectId, ObjectId)>,
@@ -179,7 +183,8 @@ pub enum CatalogChange {
     },
     /// Records that a restored sink's target is not ahead of the backup.
     ConfirmSink(#[serde(serialize_with = "crate::codec::needs::<18, _, _>")] ObjectId),
-    /// Makes a dependent read the replacements of its inputs. Occurs in a batch, before their `Supersede`.
+    /// Makes a dependent read the replacements of its inputs. Occurs in a batch, before their
+    /// `Supersede`.
     Rewire {
         /// The dependent with its new inputs and columns.
         #[serde(serialize_with = "crate::codec::needs::<19, _, _>")]
@@ -204,7 +209,8 @@ pub enum CatalogChange {
         #[serde(serialize_with = "crate::codec::needs::<19, _, _>")] ObjectId,
         Arc<crate::backfill::FailedJob>,
     ),
-    /// Frees the tables of replaced relations that no feed needs at this time, in Unix milliseconds.
+    /// Frees the tables of replaced relations that no feed needs at this time, in Unix
+    /// milliseconds.
     ExpirePredecessors(#[serde(serialize_with = "crate::codec::needs::<19, _, _>")] u64),
     /// Sets or clears entries of `Catalog::faults`.
     SetFaults(
@@ -218,7 +224,8 @@ pub enum CatalogChange {
         schemas: [String; 2],
         /// `None` renames the schema. It must hold no relation besides those in `rewritten`.
         moved: Option<Vec<ObjectId>>,
-        /// The moved relations and those that name them, for their definitions, columns and constraints.
+        /// The moved relations and those that name them, for their definitions, columns and
+        /// constraints.
         rewritten: Vec<Relation>,
     },
 }

@@ -37,7 +37,8 @@ impl BoundInput {
 }
 
 impl Catalog {
-    /// The bound inputs of a relation. Before codec version 19 they are not stored, and follow from its dependencies.
+    /// The bound inputs of a relation. Before codec version 19 they are not stored, and follow from
+    /// its dependencies.
     pub fn inputs_of<'r>(&self, relation: &'r Relation) -> Cow<'r, [BoundInput]> {
         if !relation.inputs.is_empty() {
             return Cow::Borrowed(&relation.inputs);

@@ -1,4 +1,5 @@
-//! What temporal joins demand of a commit that passes in parts: a relation must have all its changes before a row is looked up in it.
+//! What temporal joins demand of a commit that passes in parts: a relation must have all its
+//! changes before a row is looked up in it.
 
 use super::Catalog;
 use crate::{Dispatch, EdgeFrom, FragmentGraph, FragmentHead};
@@ -59,7 +60,8 @@ impl Catalog {
         lookups
     }
 
-    /// The order in which changed relations can pass, or a view that needs their changes in one epoch.
+    /// The order in which changed relations can pass, or a view that needs their changes in one
+    /// epoch.
     pub fn lookup_order(&self, changed: &[ObjectId]) -> Result<Vec<ObjectId>, ObjectId> {
         let lookups = self.temporal_lookups(&self.with_dependents(changed.iter().copied()));
         let feeds = |reached: &[ObjectId], lookup: &TemporalLookup| {

@@ -1,7 +1,9 @@
-//! The options of all connectors, with their types. Redaction and authorization follow from these declarations.
+//! The options of all connectors, with their types. Redaction and authorization follow from these
+//! declarations.
 //!
-//! A name has one type in all connectors, because `CREATE CONNECTION` and `ALTER ... SET` name no connector. The value of an option that is
-//! not declared is never shown: it may be a password under a misspelt name.
+//! A name has one type in all connectors, because `CREATE CONNECTION` and `ALTER ... SET` name no
+//! connector. The value of an option that is not declared is never shown: it may be a password
+//! under a misspelt name.
 
 use super::urls;
 use crate::catalog::secret_name;
@@ -236,7 +238,8 @@ const KAFKA: &[OptionDef] = &[
     trust("properties.https.ca.pem", Text),
 ];
 
-/// The settings that librdkafka gets as they are. Those that run code, or that a delivery guarantee rests on, are not among them.
+/// The settings that librdkafka gets as they are. Those that run code, or that a delivery guarantee
+/// rests on, are not among them.
 pub const KAFKA_CLIENT: &[OptionDef] = &[
     transport("properties.security.protocol"),
     transport("properties.sasl.mechanism"),
@@ -510,7 +513,8 @@ pub fn find(name: &str) -> Option<&'static OptionDef> {
     })
 }
 
-/// Where the credentials are in an option's value: ascending byte ranges. The name of a secret is none.
+/// Where the credentials are in an option's value: ascending byte ranges. The name of a secret is
+/// none.
 pub fn credentials(name: &str, value: &str) -> Vec<std::ops::Range<usize>> {
     let is_remote =
         || value.split_once("://").is_some_and(|(scheme, _)| !matches!(scheme, "fs" | "file"));

@@ -1,8 +1,10 @@
-//! Finds the credentials in a URL or a list of URLs. A URL may be invalid, as when a password has an unescaped `/` or `@`: in doubt, more is a credential.
+//! Finds the credentials in a URL or a list of URLs. A URL may be invalid, as when a password has
+//! an unescaped `/` or `@`: in doubt, more is a credential.
 
 use std::ops::Range;
 
-/// The byte ranges of the password, and of the values of all parameters but the `public` ones. Ascending.
+/// The byte ranges of the password, and of the values of all parameters but the `public` ones.
+/// Ascending.
 pub(super) fn credentials(url: &str, public: &[&str]) -> Vec<Range<usize>> {
     let query = query_start(url);
     let is_next = |at: &usize| {
@@ -52,7 +54,8 @@ pub(super) fn credentials(url: &str, public: &[&str]) -> Vec<Range<usize>> {
     found
 }
 
-/// The position of the `?` or `;` before the parameters, or the length. In an object store's path, a `?` without `name=` is a wildcard.
+/// The position of the `?` or `;` before the parameters, or the length. In an object store's path,
+/// a `?` without `name=` is a wildcard.
 fn query_start(url: &str) -> usize {
     let has_wildcards = ["s3:", "azblob:", "gcs:"].iter().any(|scheme| url.starts_with(scheme));
     let is_start = |(at, mark): &(usize, &str)| {

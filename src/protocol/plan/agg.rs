@@ -7,8 +7,8 @@ use arrow::datatypes::{DataType, Field, SchemaRef};
 use eddyline_types::TableId;
 use serde::{Deserialize, Serialize};
 
-/// Hash aggregate. Output columns: the group columns, then one per call.
-/// A group exists while its row count is > 0; without group columns there is always exactly one output row.
+/// Hash aggregate. Output columns: the group columns, then one per call. A group exists while its
+/// row count is > 0; without group columns there is always exactly one output row.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AggNode {
     /// Group columns (positions in the input). Empty: one global group.
@@ -16,18 +16,22 @@ pub struct AggNode {
     pub calls: Vec<AggCall>,
     /// The input never retracts: min and max need no multiset.
     pub append_only: bool,
-    /// Table of groups: the group columns (key, in order), `_count int64` (rows), then the accumulator columns of each
-    /// call as [`AggCall::state_fields`] gives them. A row is there while its group has rows (or, for the global group, always).
+    /// Table of groups: the group columns (key, in order), `_count int64` (rows), then the
+    /// accumulator columns of each call as [`AggCall::state_fields`] gives them. A row is there
+    /// while its group has rows (or, for the global group, always).
     pub state: TableId,
-    /// EMIT ON WINDOW CLOSE: a position among the group columns, and its watermark. Each group is emitted once, when that has passed it. No call has a multiset.
+    /// EMIT ON WINDOW CLOSE: a position among the group columns, and its watermark. Each group is
+    /// emitted once, when that has passed it. No call has a multiset.
     #[serde(deserialize_with = "since::<13, _, _>", serialize_with = "added_in::<13, _, _>")]
     pub closes: Option<(usize, super::TimeBound)>,
-    /// The input is the output of a [`PartialAggNode`] over rows of this schema, to which the columns of the calls refer.
+    /// The input is the output of a [`PartialAggNode`] over rows of this schema, to which the
+    /// columns of the calls refer.
     #[serde(deserialize_with = "since::<16, _, _>", serialize_with = "added_in::<16, _, _>")]
     pub partial_input: Option<SchemaRef>,
 }
 
-/// The first phase of a two-phase aggregate. Its output has the columns of the table of groups, and several rows of a group add up.
+/// The first phase of a two-phase aggregate. Its output has the columns of the table of groups, and
+/// several rows of a group add up.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartialAggNode {
     /// Group columns (positions in the input).
@@ -49,8 +53,10 @@ pub struct AggCall {
     /// Type of the result (sum: the argument's wide type; avg: float64 or decimal).
     pub output: DataType,
     /// Multiset of values per group, for DISTINCT, retractable min/max and ordered-set aggregates:
-    /// rows `(group columns, value, weights int64)` keyed by all but the weights, distributed by the group columns. Calls over one argument may share it; it
-    /// has one weight for each of [`AggCall::filters_of`], and only DISTINCT has several. A call without one and with `distinct` is refused (min, max, bool_and and bool_or need no `distinct`).
+    /// rows `(group columns, value, weights int64)` keyed by all but the weights, distributed by
+    /// the group columns. Calls over one argument may share it; it has one weight for each of
+    /// [`AggCall::filters_of`], and only DISTINCT has several. A call without one and with
+    /// `distinct` is refused (min, max, bool_and and bool_or need no `distinct`).
     pub multiset: Option<TableId>,
 }
 
@@ -66,8 +72,10 @@ impl AggCall {
         filters
     }
 
-    /// Accumulator columns of this call in the group's state row; `index` is its position among the calls, `argument` the type of its input column.
-    /// Sums are exact: 128 bits for integers (as decimal(38,0)), 256 for decimals; float sums keep the compensation, count NaN and infinities apart and carry what is beyond the range.
+    /// Accumulator columns of this call in the group's state row; `index` is its position among the
+    /// calls, `argument` the type of its input column.
+    /// Sums are exact: 128 bits for integers (as decimal(38,0)), 256 for decimals; float sums keep
+    /// the compensation, count NaN and infinities apart and carry what is beyond the range.
     /// A call with a multiset has none. `None`: the function does not take the type.
     pub fn state_fields(&self, index: usize, argument: Option<&DataType>) -> Option<Vec<Field>> {
         let field = |name: &str, data_type: DataType, nullable: bool| {

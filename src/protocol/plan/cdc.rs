@@ -6,7 +6,8 @@ use arrow::datatypes::{DataType, Field};
 use eddyline_types::{EdgeId, TableId};
 use serde::{Deserialize, Serialize};
 
-/// Decodes the packets of [`crate::cdc`] into actions on the table. One shard: a row that changes its key keeps values of the old one.
+/// Decodes the packets of [`crate::cdc`] into actions on the table. One shard: a row that changes
+/// its key keeps values of the old one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CdcNode {
     /// From the source; then from the table's own statements, if it takes any.
@@ -20,7 +21,8 @@ pub struct CdcNode {
 }
 
 impl CdcNode {
-    /// The digest of a key (of the whole row if there is no key), the generation in which it was last seen, and its row count at the source.
+    /// The digest of a key (of the whole row if there is no key), the generation in which it was
+    /// last seen, and its row count at the source.
     pub fn mark_fields() -> Vec<Field> {
         [("digest", DataType::Binary), ("generation", DataType::Int64), ("count", DataType::Int64)]
             .map(|(name, of)| Field::new(name, of, false))

@@ -1,4 +1,5 @@
-//! What a chain operator says of itself. Each implementation stands beside its node, so a new operator needs one line here.
+//! What a chain operator says of itself. Each implementation stands beside its node, so a new
+//! operator needs one line here.
 
 use super::OperatorKind;
 use super::ids::PlanIdMut;

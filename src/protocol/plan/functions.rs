@@ -6,7 +6,8 @@ use arrow::datatypes::{DataType, Field};
 use eddyline_types::TableId;
 use serde::{Deserialize, Serialize};
 
-/// Appends a function's result to each row. With an incremental aggregate it emits the key and the value of each group instead.
+/// Appends a function's result to each row. With an incremental aggregate it emits the key and the
+/// value of each group instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FunctionCallNode {
     pub routine: Routine,
@@ -14,11 +15,13 @@ pub struct FunctionCallNode {
     pub arguments: Vec<usize>,
     /// The function is called only where this column is true.
     pub condition: Option<usize>,
-    /// The input columns that lead the keys of both tables, distribution columns first. Changes of one key are emitted in order.
+    /// The input columns that lead the keys of both tables, distribution columns first. Changes of
+    /// one key are emitted in order.
     pub key: Vec<usize>,
     /// `None` if no row is ever retracted.
     pub results: Option<StoredResultsNode>,
-    /// The changes that wait for a function that is stalled: the input's columns, then [`FunctionCallNode::backlog_fields`].
+    /// The changes that wait for a function that is stalled: the input's columns, then
+    /// [`FunctionCallNode::backlog_fields`].
     pub backlog: TableId,
 }
 
@@ -45,7 +48,8 @@ impl StoredResultsNode {
 }
 
 impl FunctionCallNode {
-    /// The key is the node's key, or `_slot` if rows may be on any shard; then `_epoch` and `_number`.
+    /// The key is the node's key, or `_slot` if rows may be on any shard; then `_epoch` and
+    /// `_number`.
     pub fn backlog_fields() -> [Field; 4] {
         ["_slot", "_epoch", "_number", "_weight"]
             .map(|name| Field::new(name, DataType::Int64, false))

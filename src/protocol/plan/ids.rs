@@ -1,4 +1,5 @@
-//! IDs in a fragment graph: the planner counts from 1, and meta replaces them with cluster-wide IDs.
+//! IDs in a fragment graph: the planner counts from 1, and meta replaces them with cluster-wide
+//! IDs.
 
 use super::{
     EdgeFrom, FragmentGraph, FragmentHead, OperatorDescription, OperatorKind, Parallelism,
@@ -83,8 +84,8 @@ impl OperatorKind {
 }
 
 impl FragmentGraph {
-    /// Gives an altered table's new plan the IDs of the old one, so that it keeps its state. Returns `false` if the plans differ in
-    /// structure; the graph must then be discarded.
+    /// Gives an altered table's new plan the IDs of the old one, so that it keeps its state.
+    /// Returns `false` if the plans differ in structure; the graph must then be discarded.
     pub fn take_over(
         &mut self,
         job: JobId,
@@ -138,9 +139,10 @@ impl FragmentGraph {
         (fragments, edges, tables)
     }
 
-    /// Replaces local numbers (from 1) by `next.x + local - 1`, advances `next` past them, sets the job of every table,
-    /// replaces relation 0 (which stands for the relation being created, whose number the planner cannot know) by the job's, and
-    /// resolves `EdgeFrom::Relation` with `output_of`. Returns `false` if a relation is unknown (nothing is then to be used).
+    /// Replaces local numbers (from 1) by `next.x + local - 1`, advances `next` past them, sets the
+    /// job of every table, replaces relation 0 (which stands for the relation being created, whose
+    /// number the planner cannot know) by the job's, and resolves `EdgeFrom::Relation` with
+    /// `output_of`. Returns `false` if a relation is unknown (nothing is then to be used).
     pub fn renumber(
         &mut self,
         job: JobId,

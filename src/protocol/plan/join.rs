@@ -17,7 +17,8 @@ pub struct JoinNode {
     pub null_equal: bool,
     /// A further condition over left columns followed by right columns.
     pub residual: Option<Expr>,
-    /// Columns of the output, as positions in left columns followed by right columns; the position after them is the mark.
+    /// Columns of the output, as positions in left columns followed by right columns; the position
+    /// after them is the mark.
     pub output: Vec<usize>,
 }
 
@@ -30,17 +31,21 @@ pub struct JoinSide {
     pub schema: SchemaRef,
     /// Join key columns; the edge is hashed by them.
     pub keys: Vec<usize>,
-    /// Columns that, with the join key, are unique per row; empty = none known, the whole row and its weight are the key.
+    /// Columns that, with the join key, are unique per row; empty = none known, the whole row and
+    /// its weight are the key.
     pub stream_key: Vec<usize>,
     /// Never retracts.
     pub append_only: bool,
-    /// Rows of this side: its columns, then `_weight int64`; keyed by join key, then stream key (or all columns).
+    /// Rows of this side: its columns, then `_weight int64`; keyed by join key, then stream key (or
+    /// all columns).
     pub state: TableId,
 }
 
-/// One half of a join that reads stored tables instead of keeping its inputs: it looks up the rows of port 0 in a table at each barrier.
+/// One half of a join that reads stored tables instead of keeping its inputs: it looks up the rows
+/// of port 0 in a table at each barrier.
 ///
-/// With A the streamed input and B the other, one half gives dA x B as it is after the epoch, the other dB x A as it was before.
+/// With A the streamed input and B the other, one half gives dA x B as it is after the epoch, the
+/// other dB x A as it was before.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IndexJoinNode {
     /// The rows to look up, and the stream of the table: A's changes, or B's barriers.
@@ -76,7 +81,8 @@ pub struct IndexJoinSide {
 pub enum IndexJoinTable {
     /// B: another job's table.
     Current(TableId),
-    /// A: another job's table, as far as it was backfilled. `progress` has rows `(vnode int32 key, position binary)`: the greatest table key streamed.
+    /// A: another job's table, as far as it was backfilled. `progress` has rows
+    /// `(vnode int32 key, position binary)`: the greatest table key streamed.
     Backfilled {
         #[allow(missing_docs)]
         table: TableId,

@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 pub struct MaterializeNode {
     /// The table or view.
     pub relation: ObjectId,
-    /// Its table. Schema: the input columns (Multiset: and `_weight int64`, keyed by all columns but that).
+    /// Its table. Schema: the input columns (Multiset: and `_weight int64`, keyed by all columns
+    /// but that).
     pub table: TableId,
     /// What happens to rows with equal keys.
     pub mode: MaterializeMode,
@@ -19,10 +20,11 @@ pub struct MaterializeNode {
 /// How rows with equal keys are resolved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MaterializeMode {
-    /// The plan proves that, once an epoch is consolidated, at most one row per key remains. A violation fails the job.
+    /// The plan proves that, once an epoch is consolidated, at most one row per key remains. A
+    /// violation fails the job.
     Keyed,
-    /// A base table: a new row replaces an older one with its key, a delete of a missing key is ignored, a delete removes
-    /// whatever row has the key. Emits consistent -old +new.
+    /// A base table: a new row replaces an older one with its key, a delete of a missing key is
+    /// ignored, a delete removes whatever row has the key. Emits consistent -old +new.
     Overwrite,
     /// No key: the whole row is the key and its multiplicity is stored.
     Multiset,

@@ -1,9 +1,10 @@
 //! The plan of a job: fragments, operators and the edges between them.
 //!
-//! A fragment is a head plus a straight chain: the head is a source, a receiver of streams or the one multi-input
-//! operator; what follows is linear. The planner numbers fragments, edges, operators and tables from 1 within one graph;
-//! the meta state machine replaces the numbers by cluster-wide ones with [`FragmentGraph::renumber`].
-//! Column positions refer to the chunk that enters the operator. Each operator's node and the layout of its state have a file of their own.
+//! A fragment is a head plus a straight chain: the head is a source, a receiver of streams or the
+//! one multi-input operator; what follows is linear. The planner numbers fragments, edges,
+//! operators and tables from 1 within one graph; the meta state machine replaces the numbers by
+//! cluster-wide ones with [`FragmentGraph::renumber`]. Column positions refer to the chunk that
+//! enters the operator. Each operator's node and the layout of its state have a file of their own.
 
 mod agg;
 mod cdc;
@@ -44,7 +45,8 @@ use arrow::datatypes::{DataType, SchemaRef};
 use eddyline_types::{EdgeId, FragmentId, ObjectId, OperatorId, TableId};
 use serde::{Deserialize, Serialize};
 
-/// A scalar expression over the columns of a chunk: opaque bytes that `eddyline_expr` writes and compiles.
+/// A scalar expression over the columns of a chunk: opaque bytes that `eddyline_expr` writes and
+/// compiles.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Expr {
     /// Encoded by `eddyline_expr`; columns are referred to by position.
@@ -105,7 +107,8 @@ impl Fragment {
 pub enum Parallelism {
     /// One shard, vnode 0.
     Single,
-    /// As many as the job's parallelism setting says; shard i owns vnodes `vnode::range_of_shard(i, n)`.
+    /// As many as the job's parallelism setting says; shard i owns vnodes
+    /// `vnode::range_of_shard(i, n)`.
     Default,
     /// As many as the fragment that feeds edge `EdgeId` (of this graph) has: for `NoShuffle`.
     SameAs(EdgeId),
@@ -114,9 +117,11 @@ pub enum Parallelism {
 /// The head of a fragment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FragmentHead {
-    /// Reads an outside source (datagen, nexmark, file). Offsets are state: table `(split utf8 key, offset utf8)`.
+    /// Reads an outside source (datagen, nexmark, file). Offsets are state: table
+    /// `(split utf8 key, offset utf8)`.
     Source { relation: ObjectId, spec: ConnectorSpec, offsets: TableId },
-    /// Takes what INSERT, UPDATE and DELETE send to a table. Singleton or parallel; any shard may take any row.
+    /// Takes what INSERT, UPDATE and DELETE send to a table. Singleton or parallel; any shard may
+    /// take any row.
     Dml { relation: ObjectId },
     /// The union of all edges (one or more), each on port 0.
     Receive { edges: Vec<EdgeId> },
@@ -124,9 +129,11 @@ pub enum FragmentHead {
     Join(Box<JoinNode>),
     /// WITH RECURSIVE; its ports are those of [`RecursionNode::edges`].
     Recursion(Box<RecursionNode>),
-    /// A new job's reader of an existing table: snapshot first, then changes (the cursor rule; see `eddyline_operators::backfill`).
-    /// `edge` is a `NoShuffle` edge from the upstream's output fragment; `table` is the upstream's table;
-    /// `columns` are the columns of the upstream's table that are wanted, in order. `progress` has rows `(vnode int32 key, position binary, done bool)`.
+    /// A new job's reader of an existing table: snapshot first, then changes (the cursor rule; see
+    /// `eddyline_operators::backfill`). `edge` is a `NoShuffle` edge from the upstream's output
+    /// fragment; `table` is the upstream's table; `columns` are the columns of the upstream's table
+    /// that are wanted, in order. `progress` has rows `(vnode int32 key, position binary, done
+    /// bool)`.
     Backfill {
         edge: EdgeId,
         upstream: ObjectId,

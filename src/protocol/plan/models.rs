@@ -1,4 +1,5 @@
-//! Operators that serve models: vector indexes, model calls, and the history of a relation. Each has one shard, and writes its tables at every barrier.
+//! Operators that serve models: vector indexes, model calls, and the history of a relation. Each
+//! has one shard, and writes its tables at every barrier.
 
 use super::{ExternalCalls, OperatorDescription, PlanIdMut};
 use crate::catalog::{ColumnDef, ConnectorSpec};
@@ -14,7 +15,8 @@ fn required(name: &str, data_type: DataType) -> Field {
     Field::new(name, data_type, false)
 }
 
-/// An HNSW index. Its input is a vector, then the row's key. Its output is a [`SegmentHead`] for each segment.
+/// An HNSW index. Its input is a vector, then the row's key. Its output is a [`SegmentHead`] for
+/// each segment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VectorIndexNode {
     pub shape: HnswParams,
@@ -87,7 +89,8 @@ impl SegmentHead {
     }
 }
 
-/// The spec of a model call has the options of its endpoint. That of `openai_chat()` also has one column, for its result.
+/// The spec of a model call has the options of its endpoint. That of `openai_chat()` also has one
+/// column, for its result.
 impl ConnectorSpec {
     /// The result type, if this is a call of `openai_chat()`.
     pub fn chat_result(&self) -> Option<&ColumnDef> {
@@ -105,7 +108,8 @@ impl ConnectorSpec {
     }
 }
 
-/// Appends a model's result for a text column, which is an embedding or the answer to a prompt: NULL until the endpoint has answered.
+/// Appends a model's result for a text column, which is an embedding or the answer to a prompt:
+/// NULL until the endpoint has answered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EmbedNode {
     /// Position of the text column.
@@ -116,7 +120,8 @@ pub struct EmbedNode {
     pub contents: TableId,
     /// The changes that were emitted with NULL: [`EmbedNode::waiting_fields`].
     pub waiting: TableId,
-    /// What the calls have used of their budget: [`EmbedNode::usage_fields`]. Every chat call has it, so that no earlier release reads its plan.
+    /// What the calls have used of their budget: [`EmbedNode::usage_fields`]. Every chat call has
+    /// it, so that no earlier release reads its plan.
     #[serde(
         deserialize_with = "since::<PROCEDURAL_FUNCTIONS, _, _>",
         serialize_with = "added_in::<PROCEDURAL_FUNCTIONS, _, _>"
@@ -128,7 +133,8 @@ impl EmbedNode {
     /// Columns of a waiting change before those of its row.
     pub const WAITING_COLUMNS: usize = 4;
 
-    /// The key is the SHA-256 of the text. A text that the endpoint has rejected is answered and has no result.
+    /// The key is the SHA-256 of the text. A text that the endpoint has rejected is answered and
+    /// has no result.
     pub fn content_fields(endpoint: &ConnectorSpec) -> Vec<Field> {
         let (digest, rows) =
             (required("digest", DataType::Binary), required("rows", DataType::Int64));

@@ -11,15 +11,18 @@ use serde::{Deserialize, Serialize};
 pub struct OrderedRows {
     /// Columns whose equal values make a partition; the input is spread by some of them.
     pub partition: Vec<usize>,
-    /// How many of the state's key columns are partition or order: rows that are equal in them are peers.
+    /// How many of the state's key columns are partition or order: rows that are equal in them are
+    /// peers.
     pub peers: usize,
     /// The input may hold equal rows.
     pub repeats: bool,
-    /// Rows: the input's columns, then `_weight int64`; keyed by partition, order, then what tells rows apart.
+    /// Rows: the input's columns, then `_weight int64`; keyed by partition, order, then what tells
+    /// rows apart.
     pub state: TableId,
 }
 
-/// The first rows of every partition. Output: the input's columns, then the rank if there is a field for it.
+/// The first rows of every partition. Output: the input's columns, then the rank if there is a
+/// field for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopNNode {
     /// The rows and their order.
@@ -47,7 +50,8 @@ pub enum RankFunction {
     DenseRank,
 }
 
-/// Window functions over partitions in one order. Output: the input's columns, then one for each function.
+/// Window functions over partitions in one order. Output: the input's columns, then one for each
+/// function.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WindowNode {
     /// The rows and their order.
@@ -56,7 +60,8 @@ pub struct WindowNode {
     pub functions: Vec<Expr>,
 }
 
-/// Aggregates that are computed from all rows of a group. Output: the partition columns, then one for each call.
+/// Aggregates that are computed from all rows of a group. Output: the partition columns, then one
+/// for each call.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupAggNode {
     /// The rows; partitions are groups.

@@ -8,8 +8,9 @@ use serde::{Deserialize, Serialize};
 
 /// The fixpoint of a recursive term, starting from the rows of a non-recursive first term.
 ///
-/// The recursive term reads the result once, so it is a line of steps: what enters the first are rows of the result and their round
-/// (`_round int64`, behind them), what leaves the last is the same. Port 0 is the first term, port n the other input of the nth join.
+/// The recursive term reads the result once, so it is a line of steps: what enters the first are
+/// rows of the result and their round (`_round int64`, behind them), what leaves the last is the
+/// same. Port 0 is the first term, port n the other input of the nth join.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecursionNode {
     /// Rows of the first term.
@@ -18,7 +19,8 @@ pub struct RecursionNode {
     pub distinct: bool,
     /// The recursive term.
     pub steps: Vec<RecursionStep>,
-    /// The result's columns, with UNION ALL the row's round, then numbers that the operator keeps; keyed by all but those.
+    /// The result's columns, with UNION ALL the row's round, then numbers that the operator keeps;
+    /// keyed by all but those.
     pub state: TableId,
 }
 

@@ -18,14 +18,17 @@ pub struct SinkNode {
     pub spec: ConnectorSpec,
     /// Key columns of the delivered changes; may be empty.
     pub key: Vec<usize>,
-    /// Buffers changes while the target is slow or unavailable; with `None` they are only counted (`blackhole`).
+    /// Buffers changes while the target is slow or unavailable; with `None` they are only counted
+    /// (`blackhole`).
     pub log: Option<SinkLog>,
 }
 
-/// The log between the engine and a target. Changes enter it at checkpoints; what was committed is delivered, what was delivered is dropped.
+/// The log between the engine and a target. Changes enter it at checkpoints; what was committed is
+/// delivered, what was delivered is dropped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SinkLog {
-    /// `(_position int64 key, _change int16, the sink's columns)`; positions count from 0 and have no gaps. See [`change`].
+    /// `(_position int64 key, _change int16, the sink's columns)`; positions count from 0 and have
+    /// no gaps. See [`change`].
     pub changes: TableId,
     /// One row, [`SinkLog::progress_fields`].
     pub progress: TableId,
@@ -79,7 +82,8 @@ impl SinkLog {
             .collect()
     }
 
-    /// The next position, the first one that is still in the log, and the epoch in which the sink began, which names it to its target.
+    /// The next position, the first one that is still in the log, and the epoch in which the sink
+    /// began, which names it to its target.
     pub fn progress_fields() -> Vec<Field> {
         ["next", "first", "born"].map(|name| Field::new(name, DataType::Int64, false)).into()
     }

@@ -1,7 +1,10 @@
-//! Event time in plans: where watermarks come from, what is derived from them, and the operators that act on them.
+//! Event time in plans: where watermarks come from, what is derived from them, and the operators
+//! that act on them.
 //!
-//! A watermark belongs to an *origin*, a number that is unique within a job, and travels with the barriers. An operator that needs the watermark of one
-//! of its columns holds a [`TimeBound`], the formula that derives it from the origins. At a job's output the origins are the positions of its columns.
+//! A watermark belongs to an *origin*, a number that is unique within a job, and travels with the
+//! barriers. An operator that needs the watermark of one of its columns holds a [`TimeBound`], the
+//! formula that derives it from the origins. At a job's output the origins are the positions of its
+//! columns.
 
 use super::OperatorDescription;
 use super::ids::PlanIdMut;
@@ -13,7 +16,8 @@ use eddyline_types::{EdgeId, ObjectId, TableId};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// From this codec version on, watermarks have a lateness, can be deferred, and know whether they are over processing time.
+/// From this codec version on, watermarks have a lateness, can be deferred, and know whether they
+/// are over processing time.
 pub const EVENT_TIME_CODEC: u8 = 17;
 
 /// What a relation declares or derives about time.
@@ -37,13 +41,15 @@ pub struct WatermarkDef {
     pub column: usize,
     /// Over a batch of that column alone.
     pub expr: Expr,
-    /// A split that is caught up and idle for this long stops holding the watermark back. `None` disables the timeout.
+    /// A split that is caught up and idle for this long stops holding the watermark back. `None`
+    /// disables the timeout.
     pub idle_micros: Option<u64>,
     /// While all splits are idle, the watermark moves at the pace of the wall clock.
     pub advances_when_idle: bool,
     /// Rows further ahead of the wall clock are set aside.
     pub max_ahead_micros: Option<u64>,
-    /// The column is generated from `proctime()` alone. A row below the watermark is stamped again instead of being late.
+    /// The column is generated from `proctime()` alone. A row below the watermark is stamped again
+    /// instead of being late.
     #[serde(deserialize_with = "since::<17, _, _>", serialize_with = "added_in::<17, _, _>")]
     pub is_processing_time: bool,
 }
@@ -103,7 +109,8 @@ pub struct WatermarkLabel {
     pub column: usize,
 }
 
-/// Follows the splits of one reader, or the statements of a table, and sets rows aside that are too far ahead of the clock.
+/// Follows the splits of one reader, or the statements of a table, and sets rows aside that are too
+/// far ahead of the clock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatermarkNode {
     /// The clause. Its column is a position in the input.
@@ -112,15 +119,18 @@ pub struct WatermarkNode {
     pub origin: u32,
     /// The source or table.
     pub relation: ObjectId,
-    /// `(split utf8 key, watermark int64)`, a singleton in which each shard writes its own splits. `None`: the input is DML.
+    /// `(split utf8 key, watermark int64)`, a singleton in which each shard writes its own splits.
+    /// `None`: the input is DML.
     pub splits: Option<TableId>,
-    /// `false` for the statements of a table that has a connector: they never hold its watermark back.
+    /// `false` for the statements of a table that has a connector: they never hold its watermark
+    /// back.
     pub holds: bool,
     /// A row as the text of a JSON object.
     pub json: Expr,
 }
 
-/// Decides the watermarks of an input, which all its shards agree on, and sets the rows below them aside.
+/// Decides the watermarks of an input, which all its shards agree on, and sets the rows below them
+/// aside.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LateRowsNode {
     /// The input.
@@ -144,7 +154,8 @@ pub struct LateColumn {
     pub position: usize,
     /// Its watermark.
     pub origin: u32,
-    /// The watermarks of other inputs that reach this operator. While the input is idle, it follows those that it shares a closing window with.
+    /// The watermarks of other inputs that reach this operator. While the input is idle, it follows
+    /// those that it shares a closing window with.
     pub follows: Vec<u32>,
 }
 
@@ -167,7 +178,8 @@ pub struct StateExpiry {
     pub column: usize,
     /// Rows below it expire.
     pub bound: ExpiryBound,
-    /// Exceptions, by partition. The rows of a partition are adjacent in the table, in ascending time.
+    /// Exceptions, by partition. The rows of a partition are adjacent in the table, in ascending
+    /// time.
     pub spared: Option<(Vec<usize>, RetainedRows)>,
 }
 
@@ -206,11 +218,13 @@ pub struct DynamicFilterNode {
     pub distribution: Vec<usize>,
     /// No row repeats.
     pub is_keyed: bool,
-    /// The input's columns, then `_weight int64`. The table key is the vnode, the compared value, and a 128-bit hash of the row.
+    /// The input's columns, then `_weight int64`. The table key is the vnode, the compared value,
+    /// and a 128-bit hash of the row.
     pub state: TableId,
 }
 
-/// The bound of a [`DynamicFilterNode`]. Clocks and watermarks only rise, so rows that they have passed leave the state.
+/// The bound of a [`DynamicFilterNode`]. Clocks and watermarks only rise, so rows that they have
+/// passed leave the state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FilterBound {
     /// A non-decreasing expression over one `timestamptz`, the barrier's time.
@@ -226,7 +240,8 @@ pub enum FilterBound {
     },
 }
 
-/// `JOIN table FOR SYSTEM_TIME AS OF PROCTIME()`: looks rows up in another job's table, as it is at the end of their epoch.
+/// `JOIN table FOR SYSTEM_TIME AS OF PROCTIME()`: looks rows up in another job's table, as it is at
+/// the end of their epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TemporalJoinNode {
     /// The rows, and the barriers of the table's writer, whose shards this fragment shares.
@@ -246,11 +261,13 @@ pub struct TemporalJoinNode {
     /// Positions in the row's columns followed by the table's.
     pub output: Vec<usize>,
     /// If rows can be retracted: the columns that identify one, and what was emitted for it.
-    /// That table has those columns, `_epoch`, `_copy` and `_match` as its key, then the output's columns.
+    /// That table has those columns, `_epoch`, `_copy` and `_match` as its key, then the output's
+    /// columns.
     pub emitted: Option<(Vec<usize>, TableId)>,
 }
 
-/// ASOF JOIN over the union of both sides. Output: each left row, then `values` of the closest right row.
+/// ASOF JOIN over the union of both sides. Output: each left row, then `values` of the closest
+/// right row.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AsOfNode {
     /// Partitioned by the join key, ordered by a boolean that is true in left rows, then by time.

@@ -1,4 +1,5 @@
-//! Rolling upgrades: the leader enables a codec version once the handshake of every node has negotiated it.
+//! Rolling upgrades: the leader enables a codec version once the handshake of every node has
+//! negotiated it.
 
 use crate::state::MetaState;
 use eddyline_protocol::codec;
@@ -12,7 +13,8 @@ const _: () = assert!(
     "the handshake must announce the codec's version"
 );
 
-/// The codec version of each node's latest handshake with this member. Every node connects to the leader.
+/// The codec version of each node's latest handshake with this member. Every node connects to the
+/// leader.
 #[derive(Default)]
 pub(super) struct NodeCodecs(Mutex<BTreeMap<u64, u8>>);
 
@@ -23,7 +25,8 @@ impl NodeCodecs {
         self.0.lock().insert(node, version);
         if version < state.codec {
             let message = format!(
-                "node {node} reads codec version {version}, and the cluster uses {}: upgrade the node",
+                "node {node} reads codec version {version}, and the cluster uses {}: upgrade the \
+                 node",
                 state.codec
             );
             return Err(Error::unavailable(message));

@@ -1,7 +1,8 @@
-//! The control stream: the leader's ordered commands to a compute node, and the node's events in return.
+//! The control stream: the leader's ordered commands to a compute node, and the node's events in
+//! return.
 //!
-//! When the stream ends, the node stops all its shards and the leader reschedules them. So a node never runs shards for a leader that
-//! cannot reach it, and a new leader finds none running.
+//! When the stream ends, the node stops all its shards and the leader reschedules them. So a node
+//! never runs shards for a leader that cannot reach it, and a new leader finds none running.
 
 use super::leader::LeaderClient;
 use super::method;

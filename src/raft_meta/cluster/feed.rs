@@ -1,6 +1,8 @@
-//! Replicates meta state to nodes outside the Raft group: a member sends a snapshot, then every command that it applies.
+//! Replicates meta state to nodes outside the Raft group: a member sends a snapshot, then every
+//! command that it applies.
 //!
-//! The receiver applies the commands with the same function as members. A gap in the command numbers is repaired with a new snapshot.
+//! The receiver applies the commands with the same function as members. A gap in the command
+//! numbers is repaired with a new snapshot.
 
 use super::leader::LeaderClient;
 use super::method;

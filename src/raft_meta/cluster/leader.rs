@@ -44,7 +44,8 @@ pub struct LeaderClient {
     peers: Mutex<BTreeMap<String, RpcPeer>>,
     /// The leader at the last request.
     last: Mutex<Option<String>>,
-    /// The leader according to the replicated state, which may change before the connection to the old leader times out.
+    /// The leader according to the replicated state, which may change before the connection to the
+    /// old leader times out.
     announced: watch::Sender<Option<String>>,
 }
 
@@ -115,8 +116,8 @@ impl LeaderClient {
         members
     }
 
-    /// Runs `attempt` against members until it returns `Some` or `wait` has passed.
-    /// A change of leader ends the attempt: it is retried if `again`, and otherwise has an unknown outcome.
+    /// Runs `attempt` against members until it returns `Some` or `wait` has passed. A change of
+    /// leader ends the attempt: it is retried if `again`, and otherwise has an unknown outcome.
     async fn with_leader<T, F>(
         &self,
         wait: Duration,
@@ -177,8 +178,8 @@ impl LeaderClient {
         }
     }
 
-    /// Sends a request; a `wait` of `None` is unlimited. If the connection or leader is lost, an idempotent request is retried, and any
-    /// other fails with an unknown outcome.
+    /// Sends a request; a `wait` of `None` is unlimited. If the connection or leader is lost, an
+    /// idempotent request is retried, and any other fails with an unknown outcome.
     pub fn ask(
         &self,
         ask: MetaRequest,
@@ -227,7 +228,8 @@ impl LeaderClient {
         self.with_leader(wait, true, attempt).await
     }
 
-    /// Opens a stream to any member, preferably another one each round. One that accepts connections but is frozen delays it only briefly.
+    /// Opens a stream to any member, preferably another one each round. One that accepts
+    /// connections but is frozen delays it only briefly.
     pub async fn open_any(&self, method: u32, opening: Bytes, round: usize) -> Result<RpcStream> {
         let mut members = self.members.lock().clone();
         let first = round
@@ -269,7 +271,8 @@ pub(crate) async fn follow_state(
 }
 
 fn outcome_unknown() -> Error {
-    let message = "the meta leader was lost before it answered: it is not known whether the statement took effect";
+    let message = "the meta leader was lost before it answered: it is not known whether the \
+                   statement took effect";
     Error::new(ErrorKind::Unavailable, SqlState("08007"), message)
         .with_hint("Check whether it took effect before retrying.")
 }

@@ -1,4 +1,5 @@
-//! A member of a multi-node Raft group: runs the coordinator while it is leader, and serves other nodes.
+//! A member of a multi-node Raft group: runs the coordinator while it is leader, and serves other
+//! nodes.
 
 use super::codecs::NodeCodecs;
 use super::{control_stream, feed, method};
@@ -141,7 +142,8 @@ impl MetaMember {
         })
     }
 
-    /// Sends a request to the local coordinator; also returns the number of commands applied by then.
+    /// Sends a request to the local coordinator; also returns the number of commands applied by
+    /// then.
     pub(crate) async fn ask(&self, ask: MetaRequest) -> Result<(MetaResponse, u64)> {
         simulation::fault_point("meta.request").await.map_err(|_| interrupted())?;
         let leader_state = self.leader_state()?;
@@ -167,7 +169,8 @@ impl MetaMember {
     }
 }
 
-/// Adds meta nodes as learners, promotes them to voters when they have caught up, and drops removed nodes.
+/// Adds meta nodes as learners, promotes them to voters when they have caught up, and drops removed
+/// nodes.
 async fn reconcile_members(raft: &RaftNode) {
     loop {
         clock::sleep(MEMBERS_INTERVAL).await;
@@ -192,7 +195,8 @@ pub struct MemberService {
 }
 
 impl MemberService {
-    /// Waits for a new member's promotion. Until then the group does not survive the loss of its leader.
+    /// Waits for a new member's promotion. Until then the group does not survive the loss of its
+    /// leader.
     pub async fn wait_voter(&self) {
         if !self.member.raft.wait_voter(PROMOTION_WAIT).await {
             tracing::warn!("this meta node is still a learner and cannot replace the leader yet");

@@ -1,10 +1,10 @@
 //! Meta in a cluster: leader discovery, state replication and control of compute nodes.
 //!
-//! Reading order: [`leader`] (client of the leader), [`feed`] (state replication to non-members), `control_stream` (commands to compute
-//! nodes), [`member`] (a member of the Raft group).
+//! Reading order: [`leader`] (client of the leader), [`feed`] (state replication to non-members),
+//! `control_stream` (commands to compute nodes), [`member`] (a member of the Raft group).
 //!
-//! Invariants: non-members apply the same commands in the same order as members; a compute node has one leader, and runs shards only
-//! while its control stream is open.
+//! Invariants: non-members apply the same commands in the same order as members; a compute node has
+//! one leader, and runs shards only while its control stream is open.
 
 mod codecs;
 pub mod control_stream;

@@ -1,7 +1,9 @@
-//! ALTER TABLE restarts the table's domain with the new columns. Rebalancing uses the same steps without a catalog change.
+//! ALTER TABLE restarts the table's domain with the new columns. Rebalancing uses the same steps
+//! without a catalog change.
 //!
-//! Hold barriers except for a final checkpoint -> commit it -> change the catalog (Raft) -> reset and rebuild. Unlike after a failure,
-//! nothing is lost and no reader has seen non-durable rows. Statements in the table's queue are told to retry.
+//! Hold barriers except for a final checkpoint -> commit it -> change the catalog (Raft) -> reset
+//! and rebuild. Unlike after a failure, nothing is lost and no reader has seen non-durable rows.
+//! Statements in the table's queue are told to retry.
 
 use super::commit::ChangeOrigin;
 use super::domain::DomainPhase;

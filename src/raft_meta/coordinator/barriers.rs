@@ -30,14 +30,15 @@ impl BarrierPlan {
     }
 }
 
-/// First gap between the barriers of a domain in which a job is being created; it doubles up to the barrier interval.
+/// First gap between the barriers of a domain in which a job is being created; it doubles up to the
+/// barrier interval.
 const CREATING_GAP_US: u64 = 1_000;
 
 /// After row contention, DML is made visible eagerly for this long.
 const CONTENDED_US: u64 = 100_000;
 
-/// Domains of one group inject barriers at the same time, so their messages are batched and one command commits their checkpoints.
-/// Groups are staggered to spread the load.
+/// Domains of one group inject barriers at the same time, so their messages are batched and one
+/// command commits their checkpoints. Groups are staggered to spread the load.
 const TICK_GROUPS: u64 = 20;
 
 impl BarrierCoordinator {
@@ -162,7 +163,8 @@ impl BarrierCoordinator {
         let is_checkpoint_due =
             self.checkpoint_due_us(id).is_some_and(|due| due <= self.now.mono_us);
         let kind = if is_checkpoint_due { BarrierKind::Checkpoint } else { BarrierKind::Plain };
-        // Do not wait for the checkpoint in flight: rows can be visible, and locks released, before they are durable.
+        // Do not wait for the checkpoint in flight: rows can be visible, and locks released, before
+        // they are durable.
         if domain.eager && self.stopping.is_none() {
             return Some(BarrierPlan::of(kind));
         }
@@ -191,7 +193,8 @@ impl BarrierCoordinator {
         plain.into_iter().chain(creating).chain(self.checkpoint_due_us(id)).min()
     }
 
-    /// The next time for a periodic action; aligned with the domain's group if there are many domains.
+    /// The next time for a periodic action; aligned with the domain's group if there are many
+    /// domains.
     fn next_tick(&self, id: DomainId, last_us: u64, interval_us: u64) -> u64 {
         if self.domains.len() as u64 <= TICK_GROUPS {
             return last_us + interval_us;
@@ -393,7 +396,8 @@ impl BarrierCoordinator {
             self.release_for_write(*job);
             let Some(domain) = self.domain_of(*job) else { continue };
             domain.idle_rounds = 0;
-            // The barrier in flight may have taken the rows. Another checkpoint would then be empty, and delay the next commit.
+            // The barrier in flight may have taken the rows. Another checkpoint would then be
+            // empty, and delay the next commit.
             if !jobs
                 .iter()
                 .all(|job| domain.uncollected_epoch(*job).is_some_and(|epoch| after < epoch))
@@ -411,7 +415,8 @@ impl BarrierCoordinator {
         }
     }
 
-    /// A session waits for a lock on the job's rows: writes should become visible without waiting for the checkpoint in flight.
+    /// A session waits for a lock on the job's rows: writes should become visible without waiting
+    /// for the checkpoint in flight.
     pub(super) fn request_barrier(&mut self, job: JobId) {
         let now_us = self.now.mono_us;
         if let Some(domain) = self.domain_of(job) {

@@ -1,7 +1,9 @@
-//! Multi-table transactions: the tables' jobs are colocated in one domain, so that they share barriers, commits and a frontier.
+//! Multi-table transactions: the tables' jobs are colocated in one domain, so that they share
+//! barriers, commits and a frontier.
 //!
-//! The domains are drained and merged as for CREATE; the merged domain's first barrier completes the request. A lease prevents a split
-//! until [`COLOCATION_LEASE_US`] after the last such transaction. A failure splits the domain at once: the rebuild starts from an atomic commit.
+//! The domains are drained and merged as for CREATE; the merged domain's first barrier completes
+//! the request. A lease prevents a split until [`COLOCATION_LEASE_US`] after the last such
+//! transaction. A failure splits the domain at once: the rebuild starts from an atomic commit.
 
 use super::recovery::quarantined;
 use super::{BarrierCoordinator, MetaReply, OpId, ReplyTicket, shutting_down};
@@ -199,7 +201,8 @@ impl BarrierCoordinator {
         self.set_colocation(op, ColocateState::Waiting);
     }
 
-    /// Jobs that must share this job's domain: its upstreams, and the tables of recent transactions.
+    /// Jobs that must share this job's domain: its upstreams, and the tables of recent
+    /// transactions.
     pub(super) fn neighbours(&self, job: JobId) -> BTreeSet<JobId> {
         let mut all = self.upstream(job);
         all.extend(

@@ -8,7 +8,8 @@ use eddyline_protocol::BarrierKind;
 use eddyline_types::{DomainId, Epoch, Error, JobId, Result};
 use std::collections::BTreeSet;
 
-/// A command with this many bytes of rows takes no more checkpoints: it must reach a follower within a heartbeat.
+/// A command with this many bytes of rows takes no more checkpoints: it must reach a follower
+/// within a heartbeat.
 const FULL_COMMAND_BYTES: usize = 512 << 10;
 
 /// The operation that receives a change's outcome.
@@ -60,7 +61,8 @@ impl BarrierCoordinator {
         }
     }
 
-    /// Proposes pending changes, unless a command is in flight or more checkpoints of the same tick are expected.
+    /// Proposes pending changes, unless a command is in flight or more checkpoints of the same tick
+    /// are expected.
     pub(super) fn flush_commands(&mut self) {
         if self.in_flight.is_some() || self.must_linger() {
             return;
@@ -327,7 +329,8 @@ impl BarrierCoordinator {
         std::mem::take(&mut self.effects)
     }
 
-    /// Stops the coordinator because this node cannot write to Raft. All pending requests get the error.
+    /// Stops the coordinator because this node cannot write to Raft. All pending requests get the
+    /// error.
     fn halt(&mut self, error: Error, origins: Vec<ChangeOrigin>) {
         if error.sqlstate() != INTERRUPTED {
             tracing::error!(%error, "meta stops: its log cannot be written");

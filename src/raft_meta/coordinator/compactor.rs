@@ -1,6 +1,7 @@
 //! The compactor lease: one node at a time schedules compactions and collects garbage.
 //!
-//! A lease expires unless renewed. A compaction under an expired lease is rejected, since the next holder plans without it.
+//! A lease expires unless renewed. A compaction under an expired lease is rejected, since the next
+//! holder plans without it.
 
 use super::commit::ChangeOrigin;
 use super::{BarrierCoordinator, LEAD_SHIFT, MetaReply, ReplyTicket};
@@ -39,7 +40,8 @@ impl BarrierCoordinator {
         self.reply(ticket, Ok(MetaReply::Lease(number)));
     }
 
-    /// Closes every checkpoint that this coordinator will not propose: those that were committed or rolled back, and those of earlier leaders.
+    /// Closes every checkpoint that this coordinator will not propose: those that were committed or
+    /// rolled back, and those of earlier leaders.
     pub(super) fn advance_fence(&mut self, ticket: ReplyTicket, compactions_below: u64) {
         let in_flight = self.domains.values().flat_map(|d| {
             d.checkpoints.iter().map(|c| c.epoch).chain(d.collecting.as_ref().map(|c| c.epoch))

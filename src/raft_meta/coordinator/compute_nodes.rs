@@ -41,7 +41,8 @@ pub(super) struct ComputeNodes {
     nodes: BTreeSet<NodeId>,
     /// Nodes marked for draining.
     drained: BTreeSet<NodeId>,
-    /// Nodes of the previous leader. Waiting briefly for them avoids placing everything on the first to connect.
+    /// Nodes of the previous leader. Waiting briefly for them avoids placing everything on the
+    /// first to connect.
     expected: BTreeSet<NodeId>,
     expected_until_us: u64,
     places: ShardPlacement,
@@ -164,7 +165,8 @@ impl BarrierCoordinator {
         }
     }
 
-    /// Creates the shards of jobs, all in one attempt. Answered by [`BarrierCoordinator::build_done`].
+    /// Creates the shards of jobs, all in one attempt. Answered by
+    /// [`BarrierCoordinator::build_done`].
     pub(super) fn send_build(
         &mut self,
         target: BuildTarget,
@@ -239,7 +241,8 @@ impl BarrierCoordinator {
             .insert(target, PendingNodeRequest { missing: hosts, jobs, error: None });
     }
 
-    /// Sends a barrier into jobs. Answered by [`BarrierCoordinator::collected`] and, after a checkpoint, [`BarrierCoordinator::uploaded`].
+    /// Sends a barrier into jobs. Answered by [`BarrierCoordinator::collected`] and, after a
+    /// checkpoint, [`BarrierCoordinator::uploaded`].
     pub(super) fn send_barrier(&mut self, attempt: u64, jobs: Arc<[JobId]>, barrier: Barrier) {
         let hosts = self.compute_nodes.hosts_of(&jobs);
         for node in &hosts {
@@ -418,7 +421,8 @@ impl BarrierCoordinator {
             return;
         }
         tracing::warn!(%node, %error, "lost a compute node");
-        // However its stream ended, this is an outage and must not count towards the quarantine of a job.
+        // However its stream ended, this is an outage and must not count towards the quarantine of
+        // a job.
         let error = Error::unavailable(error.message());
         self.domains.mark_all();
         let waits = |orders: &BTreeMap<BuildTarget, PendingNodeRequest>| -> Vec<BuildTarget> {
@@ -439,7 +443,8 @@ impl BarrierCoordinator {
         }
         for domain in hit {
             self.fail_domain(domain, None, error.clone());
-            // Other nodes can take over at once. Only a commit resets the backoff, so that of an idle domain would grow with each loss.
+            // Other nodes can take over at once. Only a commit resets the backoff, so that of an
+            // idle domain would grow with each loss.
             self.domains
                 .get_mut(&domain)
                 .into_iter()

@@ -1,8 +1,9 @@
 //! CREATE and DROP: how jobs join and leave domains.
 //!
-//! CREATE: enter the catalog (Raft) -> lock the domains of what it reads, merge them if several (drained first) -> build the job's
-//! shards -> attach them with a barrier -> backfill -> the next checkpoint commits and makes it visible in one command.
-//! DROP: leave the catalog (Raft, which checks dependents) -> a barrier ends the shards -> split what fell apart.
+//! CREATE: enter the catalog (Raft) -> lock the domains of what it reads, merge them if several
+//! (drained first) -> build the job's shards -> attach them with a barrier -> backfill -> the next
+//! checkpoint commits and makes it visible in one command. DROP: leave the catalog (Raft, which
+//! checks dependents) -> a barrier ends the shards -> split what fell apart.
 
 use super::commit::ChangeOrigin;
 use super::domain::{DomainPhase, JobState};
@@ -131,7 +132,8 @@ impl BarrierCoordinator {
         op
     }
 
-    /// Lets a new job restart with its domain, from its last checkpoint. Returns `false` if it cannot.
+    /// Lets a new job restart with its domain, from its last checkpoint. Returns `false` if it
+    /// cannot.
     pub(super) fn continue_create(&mut self, op: OpId, job: JobId) -> bool {
         let is_background = self.catalog.is_background(job.into());
         let can_continue = |create: &CreateOp| {
@@ -159,7 +161,8 @@ impl BarrierCoordinator {
         }
     }
 
-    /// Cancels a CREATE at the next safe point. `token` is its token or its job id; tokens are always larger than job ids.
+    /// Cancels a CREATE at the next safe point. `token` is its token or its job id; tokens are
+    /// always larger than job ids.
     pub(super) fn cancel_create(&mut self, token: u64) {
         let is_meant =
             |c: &CreateOp| c.token == token || c.job.is_some_and(|job| u64::from(job.0) == token);
@@ -429,7 +432,8 @@ impl BarrierCoordinator {
         }
     }
 
-    /// Releases the lock on a failed domain. A new job that has already joined it is handled in `settle`.
+    /// Releases the lock on a failed domain. A new job that has already joined it is handled in
+    /// `settle`.
     pub(super) fn release_locks(&mut self, id: DomainId) {
         let Some(op) = self.domains.get_mut(&id).and_then(|d| d.locked.take()) else { return };
         self.release_colocation(op);
@@ -443,7 +447,8 @@ impl BarrierCoordinator {
         }
     }
 
-    /// Ends a CREATE whose job has no shards (any more): it leaves the catalog, then the statement gets the error.
+    /// Ends a CREATE whose job has no shards (any more): it leaves the catalog, then the statement
+    /// gets the error.
     pub(super) fn abandon(&mut self, op: OpId, error: Error) {
         let Some(job) = self.creates.get(&op).and_then(|c| c.job) else { return };
         self.remove_job(job);
@@ -464,7 +469,8 @@ impl BarrierCoordinator {
         }
     }
 
-    /// The job is `Running` in the catalog. It may have failed in between: then it is an ordinary job that failed.
+    /// The job is `Running` in the catalog. It may have failed in between: then it is an ordinary
+    /// job that failed.
     pub(super) fn finish_create(&mut self, op: OpId) {
         let Some(create) = self.creates.get(&op) else { return };
         if matches!(create.state, CreateState::Resetting(_) | CreateState::Abandoning(_)) {
@@ -504,7 +510,8 @@ impl BarrierCoordinator {
         self.pending.push((MetaChange::DropRelations { ids }, ChangeOrigin::Drop(op)));
     }
 
-    /// Ends the shards of jobs that have left the catalog by another change than DROP, then answers.
+    /// Ends the shards of jobs that have left the catalog by another change than DROP, then
+    /// answers.
     pub(super) fn end_dropped(&mut self, ticket: Option<ReplyTicket>, mut jobs: BTreeSet<JobId>) {
         jobs.retain(|job| self.jobs.contains_key(job));
         if jobs.is_empty() {
@@ -566,7 +573,8 @@ impl BarrierCoordinator {
         }
     }
 
-    /// A dropped job is gone. If it was still being created (it was dropped with what it reads, say), that statement ends here.
+    /// A dropped job is gone. If it was still being created (it was dropped with what it reads,
+    /// say), that statement ends here.
     pub(super) fn forget_dropped(&mut self, job: JobId) {
         // A transaction may wait for it.
         self.progress = true;

@@ -1,7 +1,8 @@
 //! Detaching a job whose operator failed, without a rollback of its domain.
 //!
-//! The job and its readers are quarantined at their last commit. Their rows are excluded from every checkpoint that is not yet proposed, and
-//! their shards leave with the next barrier, like those of dropped jobs. The new status is in the log before the first commit without them.
+//! The job and its readers are quarantined at their last commit. Their rows are excluded from every
+//! checkpoint that is not yet proposed, and their shards leave with the next barrier, like those of
+//! dropped jobs. The new status is in the log before the first commit without them.
 
 use super::BarrierCoordinator;
 use crate::placement;
@@ -45,7 +46,8 @@ impl BarrierCoordinator {
         }
     }
 
-    /// Whether a CREATE is about to attach to one of these jobs, or about to make one of them visible.
+    /// Whether a CREATE is about to attach to one of these jobs, or about to make one of them
+    /// visible.
     fn is_needed_by_create(&self, cut: &BTreeSet<JobId>) -> bool {
         let mut creating = self.jobs.iter().filter(|(_, state)| state.creating.is_some());
         creating.any(|(job, state)| {

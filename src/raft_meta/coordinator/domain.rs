@@ -125,7 +125,8 @@ pub(super) struct BarrierDomain {
     pub last_error: Option<(Option<JobId>, Error)>,
 }
 
-/// Barriers without rows after which a domain counts as idle. Two, because rows may arrive between the barrier and its collection.
+/// Barriers without rows after which a domain counts as idle. Two, because rows may arrive between
+/// the barrier and its collection.
 pub(super) const IDLE_ROUNDS: u8 = 2;
 
 impl BarrierDomain {
@@ -260,11 +261,13 @@ pub(super) struct JobState {
     pub frontier: Frontier,
     /// The cause of the last rollback.
     pub rolled_back_by: Option<Error>,
-    /// The generation of its shards. After a rollback it lags behind the frontier's until the commit in flight is resolved.
+    /// The generation of its shards. After a rollback it lags behind the frontier's until the
+    /// commit in flight is resolved.
     pub generation: u64,
     /// The last committed epoch of each generation, as in [`crate::state::MetaState::generations`].
     pub ends: Vec<(u64, Epoch)>,
-    /// Generation and epoch of its newest commit in flight. That commit still lands if the job is detached meanwhile.
+    /// Generation and epoch of its newest commit in flight. That commit still lands if the job is
+    /// detached meanwhile.
     pub proposed: Option<(u64, Epoch)>,
 }
 
@@ -320,7 +323,8 @@ impl JobState {
         self.proposed.take_if(|(_, newest)| *newest <= epoch);
     }
 
-    /// An epoch of an earlier generation is durable only if that generation committed it: a later one may have passed it without its rows.
+    /// An epoch of an earlier generation is durable only if that generation committed it: a later
+    /// one may have passed it without its rows.
     pub fn epoch_outcome(&self, generation: u64, epoch: Epoch) -> EpochOutcome {
         let end = self.ends.iter().find(|(of, _)| *of == generation).map(|(_, end)| *end);
         match end {

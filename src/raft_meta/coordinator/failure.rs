@@ -1,7 +1,8 @@
 //! Failures: reset, rebuild from the last committed epoch with back-off, quarantine.
 //!
-//! Order of a rollback: frontiers step back at once (generation + 1), outstanding builds end, the executor resets the shards, a commit
-//! in flight is awaited, and only then are the lost epochs and the restart epoch determined.
+//! Order of a rollback: frontiers step back at once (generation + 1), outstanding builds end, the
+//! executor resets the shards, a commit in flight is awaited, and only then are the lost epochs and
+//! the restart epoch determined.
 
 use super::commit::ChangeOrigin;
 use super::domain::{BarrierDomain, DomainPhase, JobState};
@@ -32,7 +33,8 @@ impl BarrierCoordinator {
         }
     }
 
-    /// Rolls a domain back. Counts towards quarantine unless the cause is an outage, a new job or an uncommitted plan.
+    /// Rolls a domain back. Counts towards quarantine unless the cause is an outage, a new job or
+    /// an uncommitted plan.
     pub(super) fn fail_domain(&mut self, id: DomainId, job: Option<JobId>, error: Error) {
         let creating = job.and_then(|j| self.jobs.get(&j)).is_some_and(|s| s.creating.is_some());
         let away = error.kind() == ErrorKind::Unavailable;
@@ -186,7 +188,8 @@ impl BarrierCoordinator {
         let (culprit, error) =
             domain.last_error.clone().unwrap_or_else(|| (None, Error::internal("unknown failure")));
         for job in domain.jobs.clone() {
-            // Once `Running` is proposed, others may read the job, so it is treated as an ordinary failed job.
+            // Once `Running` is proposed, others may read the job, so it is treated as an ordinary
+            // failed job.
             let creating = self.jobs.get(&job).and_then(|s| s.creating);
             if let Some(op) =
                 creating.filter(|op| !self.creates.get(op).is_some_and(|c| c.is_activating()))
@@ -225,7 +228,8 @@ impl BarrierCoordinator {
 
     fn wait_for_rebuild(&mut self, id: DomainId, old: &BarrierDomain) {
         let tries = old.failures + old.outages;
-        // A job's own failure will recur: retry quickly, so that it is quarantined and the rest of the domain resumes soon.
+        // A job's own failure will recur: retry quickly, so that it is quarantined and the rest of
+        // the domain resumes soon.
         let is_own_fault = old
             .last_error
             .as_ref()

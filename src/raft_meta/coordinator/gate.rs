@@ -1,13 +1,17 @@
-//! Commit gates: a transaction's rows and catalog changes become durable and visible in one Raft command.
+//! Commit gates: a transaction's rows and catalog changes become durable and visible in one Raft
+//! command.
 //!
-//! Open: the domain takes no checkpoint and shows no new epoch -> the session writes its rows -> close: the next checkpoint carries the catalog changes.
-//! A gate that is not closed in time, or whose changes are refused, rolls the domain back. The rows are written for one generation, so they
-//! cannot arrive after such a rollback.
+//! Open: the domain takes no checkpoint and shows no new epoch -> the session writes its rows ->
+//! close: the next checkpoint carries the catalog changes.
+//! A gate that is not closed in time, or whose changes are refused, rolls the domain back. The rows
+//! are written for one generation, so they cannot arrive after such a rollback.
 //!
-//! If the changes rewire jobs, the domain first takes a last checkpoint and restarts behind the gate with their new plans. They process the
-//! differences of their inputs, which the closing checkpoint commits with the swap. A rollback returns to the old plans.
+//! If the changes rewire jobs, the domain first takes a last checkpoint and restarts behind the
+//! gate with their new plans. They process the differences of their inputs, which the closing
+//! checkpoint commits with the swap. A rollback returns to the old plans.
 //!
-//! A large commit also begins with a last checkpoint. All barriers behind its gate are spill barriers (decision 0039).
+//! A large commit also begins with a last checkpoint. All barriers behind its gate are spill
+//! barriers (decision 0039).
 
 use super::ddl::not_running;
 use super::domain::BarrierDomain;
@@ -152,7 +156,8 @@ impl BarrierCoordinator {
             .is_some_and(|gate| gate.spills)
     }
 
-    /// After a barrier: asks for the next one while differences are unfinished. A job reports their end as that of a backfill.
+    /// After a barrier: asks for the next one while differences are unfinished. A job reports their
+    /// end as that of a backfill.
     pub(super) fn pace_differences(&mut self, id: DomainId, backfilled: &[JobId]) {
         let Some(domain) = self.domains.get_mut(&id) else { return };
         let Some(gate) = domain
@@ -260,7 +265,8 @@ impl BarrierCoordinator {
         Ok(())
     }
 
-    /// A rewired domain gets no barrier until the transaction writes, so that its rows and the differences are one epoch.
+    /// A rewired domain gets no barrier until the transaction writes, so that its rows and the
+    /// differences are one epoch.
     pub(super) fn release_for_write(&mut self, job: JobId) {
         for gate in
             self.gates.values().filter(|gate| gate.rewired.is_some() && gate.jobs.contains(&job))
@@ -308,7 +314,8 @@ impl BarrierCoordinator {
         self.gates.get(&self.domains.get(&id)?.locked?)?.rewired.clone()
     }
 
-    /// Schedules the rebuild of a domain that was reset for rewiring: whole, locked and gated. Returns `false` for any other domain.
+    /// Schedules the rebuild of a domain that was reset for rewiring: whole, locked and gated.
+    /// Returns `false` for any other domain.
     pub(super) fn keep_rewiring_domain(&mut self, id: DomainId) -> bool {
         let Some(old) = self.rewired_catalog(id).and_then(|_| self.domains.remove(&id)) else {
             return false;

@@ -1,7 +1,7 @@
 //! The size of a domain's commit groups.
 //!
-//! Without a delay, busy clients split into two groups that take turns. So a checkpoint waits briefly for as many writers as the last commit
-//! has answered. A lone client never waits.
+//! Without a delay, busy clients split into two groups that take turns. So a checkpoint waits
+//! briefly for as many writers as the last commit has answered. A lone client never waits.
 
 const MAX_DELAY_US: u64 = 5_000;
 /// The delay is at most so many times the duration of the last checkpoint.

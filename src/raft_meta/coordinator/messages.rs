@@ -36,7 +36,8 @@ pub struct CoordinatorConfig {
     pub max_checkpoints: usize,
     /// A barrier or an upload that takes longer fails its domain.
     pub barrier_timeout_ms: u64,
-    /// How long a DDL statement waits for its domains before it gives up (the backfill itself is not bounded).
+    /// How long a DDL statement waits for its domains before it gives up (the backfill itself is
+    /// not bounded).
     pub ddl_timeout_ms: u64,
     /// Consecutive failures after which a job and its downstream jobs are quarantined.
     pub max_failures: u32,

@@ -1,19 +1,23 @@
 //! The barrier coordinator: schedules barriers, commits and replies for all domains.
 //!
-//! A pure core: `step(event, now)` changes the state and returns effects; no I/O, no clock, no await. The driver performs
-//! effects and turns their results into events again.
+//! A pure core: `step(event, now)` changes the state and returns effects; no I/O, no clock, no
+//! await. The driver performs effects and turns their results into events again.
 //!
 //! Invariants:
 //! - a domain has at most one barrier that is not collected, and its epochs increase;
-//! - checkpoints of a domain are committed in order, each once; one Raft command is in flight at a time and packs all that waits;
-//! - the committed frontier never goes back; the collected one only together with a higher generation;
+//! - checkpoints of a domain are committed in order, each once; one Raft command is in flight at a
+//!   time and packs all that waits;
+//! - the committed frontier never goes back; the collected one only together with a higher
+//!   generation;
 //! - a statement is answered after its effect is durable, or with an error.
 //!
-//! Reading order: `messages` (events, effects), this file (dispatch), `compute_nodes`, `domain` (state of one domain), `barriers`
-//! (inject, collect, upload), `scope` (the jobs of a barrier), `schedule` (the domains that an event visits),
-//! `failure` (reset, rebuild, quarantine), `detach` (quarantine without a rollback), `recovery` (RECOVER),
-//! `ddl` (CREATE, DROP), `merge_split`, `alter` (ALTER TABLE), `rebalance`, `colocation` (multi-table transactions), `gate`
-//! (transactions with DDL), `group_commit`, `commit` (the Raft command), `compactor` (its lease), `waiters`.
+//! Reading order: `messages` (events, effects), this file (dispatch), `compute_nodes`, `domain`
+//! (state of one domain), `barriers` (inject, collect, upload), `scope` (the jobs of a barrier),
+//! `schedule` (the domains that an event visits), `failure` (reset, rebuild, quarantine), `detach`
+//! (quarantine without a rollback), `recovery` (RECOVER), `ddl` (CREATE, DROP), `merge_split`,
+//! `alter` (ALTER TABLE), `rebalance`, `colocation` (multi-table transactions), `gate`
+//! (transactions with DDL), `group_commit`, `commit` (the Raft command), `compactor` (its lease),
+//! `waiters`.
 
 mod alter;
 mod barriers;
@@ -68,7 +72,8 @@ pub use messages::{
 const BARRIER_HISTORY_LEN: usize = 1000;
 /// How long a new leader waits for compute nodes that were there before.
 const NODES_WAIT_US: u64 = 1_500_000;
-/// Build, generation and lease numbers carry the coordinator's number above this bit, so they are unique across coordinators.
+/// Build, generation and lease numbers carry the coordinator's number above this bit, so they are
+/// unique across coordinators.
 const LEAD_SHIFT: u32 = 32;
 
 /// The leader's in-memory state of all domains, jobs and pending requests.
@@ -131,8 +136,9 @@ enum ShutdownPhase {
 }
 
 impl BarrierCoordinator {
-    /// The coordinator of a leader that has applied its whole log. Jobs of interrupted statements are dropped with the first
-    /// command; quarantined ones stay so; the rest is built by the first `step`.
+    /// The coordinator of a leader that has applied its whole log. Jobs of interrupted statements
+    /// are dropped with the first command; quarantined ones stay so; the rest is built by the first
+    /// `step`.
     pub fn new(config: CoordinatorConfig, term: u64, state: &MetaState, now: ClockReading) -> Self {
         let mut this = BarrierCoordinator {
             paused: config.paused,

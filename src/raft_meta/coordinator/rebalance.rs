@@ -1,7 +1,7 @@
 //! Rebalancing: when a compute node joins or drains, domains restart with a new placement.
 //!
-//! Domains move one at a time, each after a checkpoint as for ALTER TABLE: nothing is lost, and statements wait. A domain moves only if
-//! that improves the balance, so rebalancing terminates.
+//! Domains move one at a time, each after a checkpoint as for ALTER TABLE: nothing is lost, and
+//! statements wait. A domain moves only if that improves the balance, so rebalancing terminates.
 
 use super::domain::BarrierDomain;
 use super::{BarrierCoordinator, MetaReply, ReplyTicket};

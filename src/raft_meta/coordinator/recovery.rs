@@ -1,6 +1,7 @@
 //! RECOVER: quarantined jobs run again where they stopped.
 //!
-//! A job can resume only if all its upstreams stopped with it. Missed changes are not replayed: the caller must rebuild such a job.
+//! A job can resume only if all its upstreams stopped with it. Missed changes are not replayed: the
+//! caller must rebuild such a job.
 
 use super::commit::ChangeOrigin;
 use super::{BarrierCoordinator, MetaReply, ReplyTicket, shutting_down};

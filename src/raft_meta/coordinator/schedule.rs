@@ -1,4 +1,5 @@
-//! An index over the domains: which wait for a time, for a commit, or for their start. It is updated from the domains that have changed.
+//! An index over the domains: which wait for a time, for a commit, or for their start. It is
+//! updated from the domains that have changed.
 
 use super::BarrierCoordinator;
 use super::domain::DomainPhase;

@@ -1,6 +1,7 @@
 //! The scope of a barrier: the jobs of its domain that may have changed, and all that read them.
 //!
-//! A job outside the scope keeps its frontier. That is a consistent cut, because its rows are the same at every later epoch.
+//! A job outside the scope keeps its frontier. That is a consistent cut, because its rows are the
+//! same at every later epoch.
 
 use super::BarrierCoordinator;
 use super::domain::{IDLE_ROUNDS, JobState};
@@ -9,7 +10,8 @@ use eddyline_types::{DomainId, JobId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// In a domain that stays busy, a checkpoint includes all jobs after this long for each job, so that idle ones evict their state too.
+/// In a domain that stays busy, a checkpoint includes all jobs after this long for each job, so
+/// that idle ones evict their state too.
 const FULL_CHECKPOINT_US_PER_JOB: u64 = 20_000;
 
 /// What the next barriers of a domain must include. It may name jobs that have left the domain.
@@ -60,7 +62,8 @@ impl BarrierScope {
 pub(super) struct JobLinks {
     /// Pairs of a job and one of its readers.
     readers: BTreeSet<(JobId, JobId)>,
-    /// Jobs that compare rows with `now()`. Those of a domain must agree on it, so they share all their barriers.
+    /// Jobs that compare rows with `now()`. Those of a domain must agree on it, so they share all
+    /// their barriers.
     clocked: BTreeSet<JobId>,
 }
 

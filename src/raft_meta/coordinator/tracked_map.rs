@@ -1,4 +1,5 @@
-//! A map that remembers which entries were borrowed mutably, so that an event visits those and not all.
+//! A map that remembers which entries were borrowed mutably, so that an event visits those and not
+//! all.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -30,7 +30,8 @@ impl BarrierCoordinator {
         epoch: Epoch,
     ) {
         let answer = match self.jobs.get(&job) {
-            // A later leader started that generation, so this one is deposed and cannot know its commits.
+            // A later leader started that generation, so this one is deposed and cannot know its
+            // commits.
             _ if generation >> LEAD_SHIFT > self.lead => Some(Err(interrupted())),
             None => Some(Err(dropped())),
             Some(state) => answer(state, generation, epoch),
@@ -117,7 +118,8 @@ fn answer(state: &JobState, generation: u64, epoch: Epoch) -> Option<Result<Meta
     }
 }
 
-/// The error for rolled-back work. A `reason` of `None` means a leader change. Retryable unless a job was at fault.
+/// The error for rolled-back work. A `reason` of `None` means a leader change. Retryable unless a
+/// job was at fault.
 pub(super) fn rolled_back(reason: Option<&Error>) -> Error {
     let cause = reason.filter(|e| e.kind() != ErrorKind::Unavailable);
     let kind = if cause.is_some() { ErrorKind::Conflict } else { ErrorKind::Unavailable };

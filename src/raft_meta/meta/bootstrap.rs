@@ -53,7 +53,8 @@ impl MetaHandle {
         }
     }
 
-    /// The state for a backup, including all earlier changes. Omits the key, which must not be stored with the secrets.
+    /// The state for a backup, including all earlier changes. Omits the key, which must not be
+    /// stored with the secrets.
     pub async fn backup(&self) -> Result<(Arc<StoreVersion>, Vec<u8>)> {
         self.confirm().await?;
         let state = MetaState { key: Vec::new(), ..self.state().as_ref().clone() };

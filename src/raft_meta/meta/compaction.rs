@@ -8,7 +8,8 @@ use eddyline_protocol::{VersionDelta, codec};
 use eddyline_types::{Error, NodeId, Result, SqlState};
 
 impl MetaHandle {
-    /// Commits a compaction made under a lease (0: nobody else compacts); false: it was rejected. After an error it may still be committed.
+    /// Commits a compaction made under a lease (0: nobody else compacts); false: it was rejected.
+    /// After an error it may still be committed.
     pub async fn commit_compaction(&self, lease: u64, delta: VersionDelta) -> Result<bool> {
         match self.ask(MetaRequest::Compact { lease, delta }, Some(REQUEST_TIMEOUT)).await? {
             MetaReply::Compacted(won) => Ok(won),
@@ -16,7 +17,8 @@ impl MetaHandle {
         }
     }
 
-    /// Closes all checkpoints that are not in flight, and compactions of versions below an id. Waits as long as the log takes.
+    /// Closes all checkpoints that are not in flight, and compactions of versions below an id.
+    /// Waits as long as the log takes.
     pub async fn advance_fence(&self, compactions_below: u64) -> Result<()> {
         if self.state().codec < 11 {
             return Err(Error::unavailable(
@@ -39,7 +41,8 @@ impl MetaHandle {
         }
     }
 
-    /// Requests a full compaction of all committed data. In a rolling upgrade it waits for the last node.
+    /// Requests a full compaction of all committed data. In a rolling upgrade it waits for the last
+    /// node.
     pub async fn request_vacuum(&self) -> Result<()> {
         if !self.is_standalone()
             && !self.nodes().values().any(|node| node.has_role(NodeRole::Compactor))

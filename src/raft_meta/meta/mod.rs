@@ -42,7 +42,8 @@ pub struct MetaConfig {
     pub raft: RaftSettings,
     /// Shards of parallel fragments of new jobs.
     pub parallelism: u32,
-    /// Epochs serve as commit timestamps: after a restart, barriers wait until the clock has passed the reserved range.
+    /// Epochs serve as commit timestamps: after a restart, barriers wait until the clock has passed
+    /// the reserved range.
     pub epochs_tell_time: bool,
 }
 
@@ -109,8 +110,9 @@ pub struct ClusterMembership {
 }
 
 impl MetaHandle {
-    /// Locks the data directory, opens log and snapshot below it and waits until this node leads. A second process on the same directory,
-    /// a directory that cannot be written and damaged files are errors that say so in one line.
+    /// Locks the data directory, opens log and snapshot below it and waits until this node leads. A
+    /// second process on the same directory, a directory that cannot be written and damaged files
+    /// are errors that say so in one line.
     pub async fn open(dir: &Path, config: MetaConfig) -> Result<MetaHandle> {
         let lock = DirectoryLock::acquire(dir)?;
         let raft = Arc::new(RaftNode::open(&dir.join("meta"), config.raft.clone()).await?);
@@ -168,7 +170,8 @@ impl MetaHandle {
         MetaHandle { inner: Arc::new(inner) }
     }
 
-    /// Joins a cluster. A Raft member also returns the RPC handler to serve; any other node follows the state feed.
+    /// Joins a cluster. A Raft member also returns the RPC handler to serve; any other node follows
+    /// the state feed.
     pub async fn in_cluster(
         dir: &Path,
         config: MetaConfig,
@@ -210,7 +213,8 @@ impl MetaHandle {
         ))
     }
 
-    /// Installs each committed version in the store and publishes its frontiers. For nodes without a coordinator; runs while the state can change.
+    /// Installs each committed version in the store and publishes its frontiers. For nodes without
+    /// a coordinator; runs while the state can change.
     pub async fn apply_versions(&self, store: impl VersionSink) {
         let mut state = self.inner.state.clone();
         let mut applied: Arc<MetaState> = Arc::default();
@@ -254,7 +258,8 @@ impl MetaHandle {
         self.state().key.clone()
     }
 
-    /// The number of coordinator starts, including this one. Tells which of two copies of a data directory was used longer.
+    /// The number of coordinator starts, including this one. Tells which of two copies of a data
+    /// directory was used longer.
     pub fn leads(&self) -> u64 {
         self.state().leads
     }
@@ -267,8 +272,9 @@ impl MetaHandle {
         }
     }
 
-    /// Starts the coordinator, which builds the existing jobs. `store` must have been opened with [`MetaHandle::version`].
-    /// The events need no bound: they are few for each barrier in flight. To be called once.
+    /// Starts the coordinator, which builds the existing jobs. `store` must have been opened with
+    /// [`MetaHandle::version`]. The events need no bound: they are few for each barrier in flight.
+    /// To be called once.
     pub async fn start(
         &self,
         executor: Arc<dyn ShardExecutor>,
@@ -350,7 +356,8 @@ impl MetaHandle {
         self.state().catalog.clone()
     }
 
-    /// [`MetaHandle::catalog`] for the store, which meta holds in turn: the function does not keep meta alive.
+    /// [`MetaHandle::catalog`] for the store, which meta holds in turn: the function does not keep
+    /// meta alive.
     pub fn weak_catalog(&self) -> impl Fn() -> Option<Arc<Catalog>> + Send + Sync + use<> {
         let inner = Arc::downgrade(&self.inner);
         move || Some(MetaHandle { inner: inner.upgrade()? }.catalog())
@@ -369,11 +376,12 @@ impl MetaHandle {
         self.inner.frontiers.subscribe()
     }
 
-    /// Creates a relation and, with a graph, its job; returns when it is durable and readable. Dropping the future does not cancel the
-    /// backfill. The relation's id is ignored; its `table` and all ids in the graph are local, and relation 0 is the new one.
-    /// Errors: 42P07 for a taken name, 42P01 if something it reads is gone, or what made the job fail.
-    /// `token`: any number that no other CREATE has at the moment, for [`MetaRequest::CancelCreate`].
-    /// A parallelism of 0 is the default one.
+    /// Creates a relation and, with a graph, its job; returns when it is durable and readable.
+    /// Dropping the future does not cancel the backfill. The relation's id is ignored; its `table`
+    /// and all ids in the graph are local, and relation 0 is the new one. Errors: 42P07 for a taken
+    /// name, 42P01 if something it reads is gone, or what made the job fail. `token`: any number
+    /// that no other CREATE has at the moment, for [`MetaRequest::CancelCreate`]. A parallelism of
+    /// 0 is the default one.
     pub async fn create(&self, token: u64, mut new: NewRelation) -> Result<ObjectId> {
         if new.parallelism == 0 {
             new.parallelism = self.inner.config.parallelism;
@@ -416,8 +424,8 @@ impl MetaHandle {
         self.inner.config.parallelism
     }
 
-    /// Drops relations, all or none; returns when they are gone from the catalog and their shards have ended. Relations that depend on them
-    /// and are not listed: 2BP01.
+    /// Drops relations, all or none; returns when they are gone from the catalog and their shards
+    /// have ended. Relations that depend on them and are not listed: 2BP01.
     pub async fn drop_relations(&self, ids: Vec<ObjectId>) -> Result<()> {
         self.request(MetaRequest::Drop { ids }).await.map(drop)
     }
@@ -427,7 +435,8 @@ impl MetaHandle {
         self.request(MetaRequest::Catalog { change: Box::new(change) }).await.map(drop)
     }
 
-    /// Waits until an epoch that DML of the job was given in this generation is durable. 40001: a failure rolled it back.
+    /// Waits until an epoch that DML of the job was given in this generation is durable. 40001: a
+    /// failure rolled it back.
     pub async fn wait_committed(
         &self,
         job: JobId,
@@ -479,7 +488,8 @@ impl MetaHandle {
             .unwrap_or(false)
     }
 
-    /// Waits until meta halts because its log cannot be written; the process should then exit. Normally never returns.
+    /// Waits until meta halts because its log cannot be written; the process should then exit.
+    /// Normally never returns.
     pub async fn wait_halted(&self) -> Error {
         let mut halted = self.inner.halted.subscribe();
         let Some(raft) = &self.inner.raft else { return std::future::pending().await };
@@ -503,8 +513,8 @@ impl MetaHandle {
         }
     }
 
-    /// Takes a final checkpoint, then stops all shards and Raft. An error means that the checkpoint timed out; no acknowledged write is
-    /// lost. In a cluster, only this node stops.
+    /// Takes a final checkpoint, then stops all shards and Raft. An error means that the checkpoint
+    /// timed out; no acknowledged write is lost. In a cluster, only this node stops.
     pub async fn shutdown(&self, wait: Duration) -> Result<()> {
         let decides = matches!(self.inner.transport, MetaTransport::Local(_))
             && self.inner.unstarted.lock().is_none();

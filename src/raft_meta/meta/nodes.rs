@@ -31,7 +31,8 @@ impl MetaHandle {
         self.state().nodes.clone()
     }
 
-    /// Moves all shards of a compute node to others and gives it none until it starts again. Statements wait meanwhile, and nothing is lost.
+    /// Moves all shards of a compute node to others and gives it none until it starts again.
+    /// Statements wait meanwhile, and nothing is lost.
     pub async fn drain(&self, node: NodeId, wait: Duration) -> Result<()> {
         if self.is_standalone() {
             return Err(Error::user(
@@ -62,7 +63,8 @@ impl MetaHandle {
         self.ask(MetaRequest::Promote { node }, Some(REQUEST_TIMEOUT)).await.map(drop)
     }
 
-    /// If this node is the leader, transfers leadership, which is faster than waiting for an election.
+    /// If this node is the leader, transfers leadership, which is faster than waiting for an
+    /// election.
     pub async fn step_down(&self) -> Result<()> {
         let status = self.status().await?;
         let has_vote = |node: &NodeId| {
@@ -80,7 +82,8 @@ impl MetaHandle {
         }
     }
 
-    /// Removes a stopped node. A running node is rejected, since it would keep acting as part of the cluster.
+    /// Removes a stopped node. A running node is rejected, since it would keep acting as part of
+    /// the cluster.
     pub async fn remove(&self, node: NodeId) -> Result<()> {
         if self.is_standalone() && node == crate::driver::OWN_NODE {
             return Err(Error::user(

@@ -1,7 +1,8 @@
 //! Leadership transfer on request.
 //!
-//! Voters reject candidates while the leader's lease lasts. So the leader pauses its heartbeats until the lease expires, then asks the
-//! successor to start an election before the others do. Writes wait meanwhile.
+//! Voters reject candidates while the leader's lease lasts. So the leader pauses its heartbeats
+//! until the lease expires, then asks the successor to start an election before the others do.
+//! Writes wait meanwhile.
 
 use super::network::method;
 use super::{ELECTION_MAX_MS, MAX_LEARNER_LAG, RaftNode, TypeConfig};
@@ -35,7 +36,8 @@ impl Drop for HeartbeatPause<'_> {
 }
 
 impl RaftNode {
-    /// Waits until `successor` is leader. Call on the leader. On failure, this node or any other elected member leads.
+    /// Waits until `successor` is leader. Call on the leader. On failure, this node or any other
+    /// elected member leads.
     pub async fn transfer_leadership(&self, successor: u64) -> Result<()> {
         let m = self.raft.metrics().borrow().clone();
         if successor == self.node() {

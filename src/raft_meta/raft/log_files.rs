@@ -1,4 +1,5 @@
-//! The durable form of the Raft log, the vote and the snapshot: a redb file, and a write-ahead log for the newest entries.
+//! The durable form of the Raft log, the vote and the snapshot: a redb file, and a write-ahead log
+//! for the newest entries.
 //!
 //! Every stored value carries a checksum, and a mismatch is an error. All calls block.
 
@@ -201,7 +202,8 @@ fn read_checked(db: &Database, key: &str) -> std::result::Result<Option<Vec<u8>>
 fn open_database(path: &Path) -> Result<Database> {
     let mut builder = Builder::new();
     builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true);
-    // redb trusts the header of the file before it checks the rest: a foreign file may make it panic.
+    // redb trusts the header of the file before it checks the rest: a foreign file may make it
+    // panic.
     let opened = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| builder.create(path)));
     match opened {
         Ok(Ok(db)) => Ok(db),

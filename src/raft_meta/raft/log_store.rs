@@ -1,7 +1,7 @@
 //! The Raft log as openraft sees it.
 //!
-//! All writes go through one thread, in order. Entries are readable from memory as soon as `append` returns.
-//! The log in memory is bounded by the snapshot policy.
+//! All writes go through one thread, in order. Entries are readable from memory as soon as `append`
+//! returns. The log in memory is bounded by the snapshot policy.
 
 use super::TypeConfig;
 use super::log_files::{LogEntry, LogWriteResult, RaftLogCache, RaftLogFiles, SNAPSHOT, VOTE};
@@ -18,7 +18,8 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
-/// A follower gets about this much at a time, because a request times out after one heartbeat interval.
+/// A follower gets about this much at a time, because a request times out after one heartbeat
+/// interval.
 const REPLICATION_BYTES: usize = 256 << 10;
 /// Writes that may wait for the disk.
 const WRITE_QUEUE_CAPACITY: usize = 64;

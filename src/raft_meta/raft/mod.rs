@@ -1,8 +1,9 @@
-//! The openraft glue: everything generic of the Raft library stays in this module, behind [`RaftNode`].
+//! The openraft glue: everything generic of the Raft library stays in this module, behind
+//! [`RaftNode`].
 //!
-//! The log is durable before it is acknowledged; the state machine lives in memory and is rebuilt on start from the last
-//! snapshot and the log after it. Reading order: this file, `log_store`, `log_files`, `wal`,
-//! `state_machine` (apply, snapshots), `network` (RPC).
+//! The log is durable before it is acknowledged; the state machine lives in memory and is rebuilt
+//! on start from the last snapshot and the log after it. Reading order: this file, `log_store`,
+//! `log_files`, `wal`, `state_machine` (apply, snapshots), `network` (RPC).
 
 mod leader_transfer;
 mod log_files;
@@ -59,9 +60,11 @@ pub struct RaftSettings {
     pub cluster: String,
     /// How members reach each other.
     pub transport: RpcTransport,
-    /// Addresses of all voters, including this node, if it is to bootstrap the group. An empty disk alone never triggers a bootstrap.
+    /// Addresses of all voters, including this node, if it is to bootstrap the group. An empty disk
+    /// alone never triggers a bootstrap.
     pub founds: Option<BTreeMap<u64, String>>,
-    /// There may be other members. A group of one sends no heartbeats, so that an idle server sleeps.
+    /// There may be other members. A group of one sends no heartbeats, so that an idle server
+    /// sleeps.
     pub has_others: bool,
     /// Entries after which a snapshot is made, unless their size calls for one earlier.
     pub snapshot_after: u64,
@@ -99,7 +102,8 @@ pub struct RaftStats {
 
 /// A learner becomes a voter once it lags by at most this many entries.
 const MAX_LEARNER_LAG: u64 = 100;
-/// The leader lease: voters reject candidates for this long after a heartbeat, and start an election at least half as long after that.
+/// The leader lease: voters reject candidates for this long after a heartbeat, and start an
+/// election at least half as long after that.
 const ELECTION_MAX_MS: u64 = 600;
 /// Delay between attempts to confirm leadership without a quorum.
 const LEAD_PAUSE: Duration = Duration::from_millis(100);
@@ -121,7 +125,8 @@ pub struct RaftNode {
 }
 
 impl RaftNode {
-    /// Opens the log and snapshot in `dir`, and bootstraps a new group. Damaged files are an error of kind `Corruption`.
+    /// Opens the log and snapshot in `dir`, and bootstraps a new group. Damaged files are an error
+    /// of kind `Corruption`.
     pub fn open(dir: &Path, settings: RaftSettings) -> BoxFuture<'_, Result<Self>> {
         Box::pin(async move {
             let path = dir.join("raft.redb");
@@ -182,7 +187,8 @@ impl RaftNode {
         })
     }
 
-    /// Waits until this node leads and has applied all that was committed, however long it takes; `None`: Raft has ended.
+    /// Waits until this node leads and has applied all that was committed, however long it takes;
+    /// `None`: Raft has ended.
     pub async fn elected(&self) -> Option<u64> {
         let mut metrics = self.raft.metrics();
         loop {
@@ -197,7 +203,8 @@ impl RaftNode {
                     return Some(m.current_term);
                 }
             } else if is_leader {
-                // Avoid spinning: stopped members refuse connections at once, and every attempt changes the metrics.
+                // Avoid spinning: stopped members refuse connections at once, and every attempt
+                // changes the metrics.
                 clock::sleep(LEAD_PAUSE).await;
             }
             if let Some(Err(_)) =
@@ -222,7 +229,8 @@ impl RaftNode {
         }
     }
 
-    /// Waits until this node loses leadership of `term`, or has lacked a quorum long enough for another node to be elected.
+    /// Waits until this node loses leadership of `term`, or has lacked a quorum long enough for
+    /// another node to be elected.
     pub async fn deposed(self: Arc<Self>, term: u64) {
         loop {
             {
@@ -267,7 +275,8 @@ impl RaftNode {
         clock::timeout(wait, votes).await.is_some_and(|voted| voted.is_ok())
     }
 
-    /// One step towards `wanted`: adds learners, promotes those that have caught up, removes other members. Call on the leader.
+    /// One step towards `wanted`: adds learners, promotes those that have caught up, removes other
+    /// members. Call on the leader.
     pub async fn reconcile_members(&self, wanted: &BTreeMap<u64, String>) -> Result<()> {
         let failed = |e: &dyn std::fmt::Display| {
             Error::unavailable(format!("changing the members failed: {e}"))
@@ -366,8 +375,8 @@ impl RaftNode {
             .unwrap_or_else(|| Err(Error::unavailable("no meta leader was elected in time")))
     }
 
-    /// Writes a command; returns its outcomes when it is durable and applied here. A slow disk is waited for as long as this node leads.
-    /// After an error the command may still take effect.
+    /// Writes a command; returns its outcomes when it is durable and applied here. A slow disk is
+    /// waited for as long as this node leads. After an error the command may still take effect.
     pub async fn write(&self, command: &MetaCommand) -> Result<Vec<ChangeOutcome>> {
         if eddyline_env::failpoint::hit("meta.before_write") {
             return Err(Error::unavailable("fail point meta.before_write"));
@@ -402,7 +411,8 @@ impl RaftNode {
         }
     }
 
-    /// Returns when Raft has stopped, as it does after any I/O error of its log. Only reopening the log tells what is durable.
+    /// Returns when Raft has stopped, as it does after any I/O error of its log. Only reopening the
+    /// log tells what is durable.
     pub async fn wait_stopped(&self) -> Error {
         // These change only with the role, and not with every commit. They close when Raft ends.
         let _closed = self.raft.server_metrics().wait_for(|_| false).await.is_err();
@@ -468,7 +478,8 @@ impl RaftNode {
     }
 }
 
-/// Errors after which Raft does nothing any more. The library wraps storage errors; their text is kept.
+/// Errors after which Raft does nothing any more. The library wraps storage errors; their text is
+/// kept.
 fn fatal(error: &openraft::error::Fatal<u64>) -> Error {
     use openraft::error::Fatal;
     match error {

@@ -36,7 +36,8 @@ pub mod method {
     pub const ELECT: u32 = 0x103;
 }
 
-/// Keeps one peer per member, because openraft asks for a new client for every vote and leadership check.
+/// Keeps one peer per member, because openraft asks for a new client for every vote and leadership
+/// check.
 pub(super) struct RaftPeerFactory {
     own: LocalEndpoint,
     peers: BTreeMap<u64, RpcPeer>,
@@ -113,7 +114,8 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
     }
 }
 
-/// Answers the group's messages: the node's RPC server hands it the calls with a method of [`method`].
+/// Answers the group's messages: the node's RPC server hands it the calls with a method of
+/// [`method`].
 #[derive(Clone)]
 pub struct RaftService {
     raft: Raft<TypeConfig>,

@@ -1,4 +1,5 @@
-//! The state machine as openraft sees it: applies entries to [`MetaState`], publishes it, makes and installs snapshots.
+//! The state machine as openraft sees it: applies entries to [`MetaState`], publishes it, makes and
+//! installs snapshots.
 //!
 //! The state lives in memory; snapshots are durable before they count. A snapshot is
 //! `codec((last log id, membership, snapshot id, state bytes))`.

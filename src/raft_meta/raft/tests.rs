@@ -1,4 +1,5 @@
-//! Three members over real sockets: replication, the loss of the leader, a member that comes back and catches up by snapshot.
+//! Three members over real sockets: replication, the loss of the leader, a member that comes back
+//! and catches up by snapshot.
 
 use super::{RaftNode, RaftSettings};
 use crate::command::{ChangeOutcome, MetaChange, MetaCommand};

@@ -1,7 +1,8 @@
-//! The write-ahead log in front of redb. An append overwrites part of a preallocated file, so its fsync changes no metadata.
+//! The write-ahead log in front of redb. An append overwrites part of a preallocated file, so its
+//! fsync changes no metadata.
 //!
-//! The file is reused from its start once redb has its entries. Each pass has a random salt, which redb stores, so the records of
-//! earlier passes are never taken for current ones.
+//! The file is reused from its start once redb has its entries. Each pass has a random salt, which
+//! redb stores, so the records of earlier passes are never taken for current ones.
 
 use eddyline_env::{random, simulation};
 use serde::{Deserialize, Serialize};
@@ -40,7 +41,8 @@ impl WriteAheadLog {
     pub fn create(path: &Path) -> Result<Self> {
         let file_bytes = if simulation::is_on() { SIMULATED_FILE_BYTES } else { FILE_BYTES };
         let mut file = File::create(path)?;
-        // After one large write, Linux caches the file in large folios and writes a whole one at each fsync.
+        // After one large write, Linux caches the file in large folios and writes a whole one at
+        // each fsync.
         (0..file_bytes / PAGE_BYTES).try_for_each(|_| file.write_all(&[0; PAGE_BYTES]))?;
         file.sync_all()?;
         path.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())?;
@@ -73,7 +75,8 @@ impl WriteAheadLog {
         Ok(())
     }
 
-    /// Begins the next pass. The returned entries must be stored atomically with it, before the next append.
+    /// Begins the next pass. The returned entries must be stored atomically with it, before the
+    /// next append.
     pub fn restart(&mut self) -> EncodedEntries {
         (self.pass.salt, self.offset) = (random::next_u64(), 0);
         std::mem::take(&mut self.entries)

@@ -1,5 +1,5 @@
-//! Crash tests: a child process aborts at a fail point between two steps of a write. Afterwards every acknowledged change must be
-//! present and the state consistent.
+//! Crash tests: a child process aborts at a fail point between two steps of a write. Afterwards
+//! every acknowledged change must be present and the state consistent.
 
 use super::{FakeExecutor, FakeStore, graph, relation};
 use crate::{MetaConfig, MetaHandle};

@@ -1,4 +1,5 @@
-//! An executor without actors: answers barriers at once, in order, from a task; and a store that only checks the order of versions.
+//! An executor without actors: answers barriers at once, in order, from a task; and a store that
+//! only checks the order of versions.
 
 use super::graphs::upload;
 use crate::driver::VersionSink;

@@ -34,7 +34,8 @@ fn is_plain_prefix(key: &KeyAccess) -> bool {
 struct KeyedRelation<'p> {
     reader: Arc<RelationReader>,
     columns: Cow<'p, [usize]>,
-    /// For an expression or partial index: its table, whose key `columns` are, and the columns wanted of that.
+    /// For an expression or partial index: its table, whose key `columns` are, and the columns
+    /// wanted of that.
     table: Option<(Arc<RelationReader>, &'p [usize])>,
 }
 
@@ -47,7 +48,8 @@ struct KeyProbes {
     is_set: bool,
 }
 
-/// Casts values to the type of a key column. An integer out of range becomes NULL and matches nothing.
+/// Casts values to the type of a key column. An integer out of range becomes NULL and matches
+/// nothing.
 fn as_key(values: ArrayRef, reader: &RelationReader, at: usize) -> DirectResult<ArrayRef> {
     let of = reader.desc().schema.field(reader.desc().key[at].column).data_type();
     // NULL may stand for a parameter that the column's precision cannot hold.
@@ -272,7 +274,8 @@ impl DirectRun<'_> {
         Ok(Some((owners.into_iter().map(|at| wanted[at] as u32).collect(), rows)))
     }
 
-    /// Reads a correlated block's first source for `runs` outer rows at once, whose values the parameters have.
+    /// Reads a correlated block's first source for `runs` outer rows at once, whose values the
+    /// parameters have.
     pub(super) async fn prefetch(
         &mut self,
         select: &DirectSelect,
@@ -308,7 +311,8 @@ impl DirectRun<'_> {
         keys: &BinaryArray,
         columns: &[usize],
     ) -> DirectResult<(Vec<usize>, DirectRows)> {
-        /// Keys of the first read. The store copies a row for each key, so the next reads are as large as the rows so far allow.
+        /// Keys of the first read. The store copies a row for each key, so the next reads are as
+        /// large as the rows so far allow.
         const FIRST_KEYS: usize = 128;
         let (mut positions, mut parts, mut next) = (Vec::new(), Vec::new(), 0);
         while next < keys.len() {

@@ -1,7 +1,8 @@
 //! Runs direct plans on the session's own thread.
 //!
-//! `select` runs a block and its joins, `keys`, `terms` and `nearest` read relations, and `subqueries` evaluates expressions.
-//! A run falls back to the query engine when it exceeds its limits or hits an unsupported case. The engine also produces the proper errors.
+//! `select` runs a block and its joins, `keys`, `terms` and `nearest` read relations, and
+//! `subqueries` evaluates expressions. A run falls back to the query engine when it exceeds its
+//! limits or hits an unsupported case. The engine also produces the proper errors.
 
 mod keys;
 mod nearest;

@@ -1,5 +1,5 @@
-//! The rows nearest to a vector. The search widens until enough rows pass the conditions. If it cannot find enough, the query engine scans,
-//! so an index never changes the number of rows.
+//! The rows nearest to a vector. The search widens until enough rows pass the conditions. If it
+//! cannot find enough, the query engine scans, so an index never changes the number of rows.
 
 use super::{DirectAbort, DirectResult, DirectRows, DirectRun, ONE_ROW};
 use crate::vector_index_cache::VectorIndexCache;

@@ -1,4 +1,5 @@
-//! WITH RECURSIVE in a direct plan. One that does not end within the run's limits falls back, like any other large query.
+//! WITH RECURSIVE in a direct plan. One that does not end within the run's limits falls back, like
+//! any other large query.
 
 use super::{DirectResult, DirectRows, DirectRun, require};
 use eddyline_expr::direct::{DirectNode, group_numbers};

@@ -8,7 +8,8 @@ use eddyline_expr::direct::{DirectExpr, DirectJoin, DirectSelect, DirectSource, 
 use std::ops::Bound::Unbounded;
 use std::sync::Arc;
 
-/// Rows of a join's source, and for each, in ascending order, the left row or key that it belongs to.
+/// Rows of a join's source, and for each, in ascending order, the left row or key that it belongs
+/// to.
 pub(super) type SourceMatches = (Vec<u32>, DirectRows);
 
 pub(super) fn matched(parts: Vec<(usize, DirectRows)>) -> DirectResult<SourceMatches> {

@@ -1,6 +1,7 @@
 //! Derives a relation's changes per commit from the written row versions and their predecessors.
 //!
-//! Within a commit, changes come in key order, however they are stored. A reader can therefore resume inside a commit by counting rows.
+//! Within a commit, changes come in key order, however they are stored. A reader can therefore
+//! resume inside a commit by counting rows.
 
 use crate::reader::RelationReader;
 use arrow::array::{
@@ -74,7 +75,8 @@ struct CommitSpan {
     is_large: bool,
 }
 
-/// Streams the commits after an epoch, up to the reader's, in order. Their history must be retained.
+/// Streams the commits after an epoch, up to the reader's, in order. Their history must be
+/// retained.
 pub(super) async fn changes(
     reader: RelationReader,
     after: Epoch,

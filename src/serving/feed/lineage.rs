@@ -1,4 +1,5 @@
-//! A relation's changes across its replacements. At each swap, one commit holds the difference between the old and the new rows.
+//! A relation's changes across its replacements. At each swap, one commit holds the difference
+//! between the old and the new rows.
 
 use super::changes::{ChangeBatch, changes, visible};
 use super::changes_expired;

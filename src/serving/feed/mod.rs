@@ -1,8 +1,9 @@
 //! Change feeds deliver each change of a table or materialized view once, in commit order.
 //!
-//! The table's retained history serves as the log (see `changes`), so a subscriber can resume from an epoch after a disconnect. Only durable
-//! changes are delivered. Recent changes are read once for all subscribers (`tail`). A slow subscriber reads evicted changes from the store
-//! and pins nothing in that buffer.
+//! The table's retained history serves as the log (see `changes`), so a subscriber can resume from
+//! an epoch after a disconnect. Only durable changes are delivered. Recent changes are read once
+//! for all subscribers (`tail`). A slow subscriber reads evicted changes from the store and pins
+//! nothing in that buffer.
 
 mod changes;
 mod lineage;
@@ -193,7 +194,8 @@ pub struct FeedSubscriber {
     is_inside: bool,
     /// Rows of the commit after `position` that the client has.
     delivered: u64,
-    /// Rows of that commit that were read. They are fewer while it is read again from its beginning.
+    /// Rows of that commit that were read. They are fewer while it is read again from its
+    /// beginning.
     read: u64,
 }
 
@@ -213,7 +215,8 @@ impl FeedSubscriber {
         self.position
     }
 
-    /// The newest commit. If the relation is gone, it is unreachable, so that the caller reads the buffered changes and then the error.
+    /// The newest commit. If the relation is gone, it is unreachable, so that the caller reads the
+    /// buffered changes and then the error.
     pub fn newest(&self) -> Result<Epoch> {
         self.tail
             .reader()
@@ -226,7 +229,8 @@ impl FeedSubscriber {
         self.snapshot.is_none() && !self.is_inside && self.position >= upto
     }
 
-    /// Waits for the next event. Cancel-safe, and may be retried after an error without skipping changes.
+    /// Waits for the next event. Cancel-safe, and may be retried after an error without skipping
+    /// changes.
     pub async fn next(&mut self) -> Result<FeedEvent> {
         if let Some(rows) = &mut self.snapshot {
             return match rows.next().await {
@@ -294,7 +298,8 @@ impl FeedSubscriber {
         FeedEvent::Changes(if repeated > 0 { Arc::new(part.skip(repeated as usize)) } else { part })
     }
 
-    /// Reads evicted changes from the store. The work is in the stream, so a cancelled call does not lose it.
+    /// Reads evicted changes from the store. The work is in the stream, so a cancelled call does
+    /// not lose it.
     fn catch_up(&mut self) -> Result<()> {
         let lineage = self.tail.lineage()?;
         self.missed = Some((lineage.current.epoch(), lineage.changes(self.position)?));

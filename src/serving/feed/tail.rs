@@ -107,7 +107,8 @@ impl FeedTail {
         self.begun.get_or_try_init(|| begin).await.map(|_| ())
     }
 
-    /// Waits for the commit that starts the relation's history, and returns a reader at the newest commit.
+    /// Waits for the commit that starts the relation's history, and returns a reader at the newest
+    /// commit.
     async fn with_history(&self) -> Result<RelationReader> {
         let mut versions = self.store.versions();
         loop {
@@ -122,7 +123,8 @@ impl FeedTail {
         }
     }
 
-    /// Tries to bring an idle relation up to a past epoch, which a client may know from another relation.
+    /// Tries to bring an idle relation up to a past epoch, which a client may know from another
+    /// relation.
     pub(super) async fn advance_to(&self, epoch: Epoch) -> Result<()> {
         let mut versions = self.store.versions();
         let advance = async {

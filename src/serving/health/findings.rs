@@ -78,7 +78,8 @@ impl OwnFindings {
         self.by_relation.entry(relation.into()).or_default().push(finding);
     }
 
-    /// A stuck watermark delays only the jobs whose output waits for it, however far downstream they are.
+    /// A stuck watermark delays only the jobs whose output waits for it, however far downstream
+    /// they are.
     fn move_watermark_delays(&mut self, catalog: &Catalog) {
         let stuck = self.by_relation.iter_mut().filter_map(|(id, findings)| {
             Some((
@@ -102,7 +103,8 @@ impl OwnFindings {
         }
     }
 
-    /// Sinks, and readers on a cluster, wait for commits. The store is at fault if uploads explain most of that wait.
+    /// Sinks, and readers on a cluster, wait for commits. The store is at fault if uploads explain
+    /// most of that wait.
     fn blame_slow_uploads(&mut self, system: &dyn SystemState, now: u64) {
         let uploads = LazyCell::new(|| {
             let times = upload_times(system.barriers(), now);
@@ -298,7 +300,8 @@ impl OwnFindings {
                 match domain.phase.as_str() {
                     "running" if behind == 0 => {}
                     "running" => {
-                        // A frontend of a cluster sees only commits, which a barrier without rows never gets.
+                        // A frontend of a cluster sees only commits, which a barrier without rows
+                        // never gets.
                         let is_invisible = |epoch: &&Epoch| {
                             **epoch <= newest
                                 && frontiers
@@ -363,7 +366,8 @@ fn uncompacted_tables(version: &StoreVersion) -> BTreeMap<TableId, Epoch> {
         .collect()
 }
 
-/// For each domain that is uploading: how long that has taken, or the upload before if that took longer.
+/// For each domain that is uploading: how long that has taken, or the upload before if that took
+/// longer.
 fn upload_times(mut barriers: Vec<BarrierRow>, now: u64) -> BTreeMap<DomainId, u64> {
     barriers.sort_by_key(|barrier| barrier.epoch);
     let (mut finished, mut running) = (BTreeMap::new(), BTreeMap::new());
@@ -399,7 +403,8 @@ fn oldest_uncommitted(mut barriers: Vec<BarrierRow>) -> BTreeMap<DomainId, Epoch
     oldest
 }
 
-/// Of the jobs that have not passed the newest barrier, the one with the fullest mailbox. Upstream jobs have smaller IDs.
+/// Of the jobs that have not passed the newest barrier, the one with the fullest mailbox. Upstream
+/// jobs have smaller IDs.
 fn slowest_job(domain: &DomainRow, shards: &[ShardRow]) -> Option<ObjectId> {
     let is_late = |shard: &&ShardRow| {
         shard.epoch < domain.epoch

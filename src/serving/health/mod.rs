@@ -1,6 +1,7 @@
 //! The health model, which the catalog, REST, the metrics and `max_staleness` all read.
 //!
-//! `findings` says what delays or blocks each job, and this module passes that downstream. `monitor` samples the result and `usage`.
+//! `findings` says what delays or blocks each job, and this module passes that downstream.
+//! `monitor` samples the result and `usage`.
 
 mod findings;
 mod monitor;
@@ -124,7 +125,8 @@ pub fn evaluate(
     report
 }
 
-/// Where each relation's rows come from. A source without a job is no input: each job has its own reader.
+/// Where each relation's rows come from. A source without a job is no input: each job has its own
+/// reader.
 fn inputs(catalog: &Catalog) -> BTreeMap<ObjectId, Vec<ObjectId>> {
     let passes_rows = |id: &ObjectId| {
         catalog

@@ -28,7 +28,8 @@ pub(crate) struct MinuteSummary {
 
 #[derive(Default)]
 struct RelationHistory {
-    /// Runs of equal minutes, so that an idle relation costs nothing. The last one is the current minute.
+    /// Runs of equal minutes, so that an idle relation costs nothing. The last one is the current
+    /// minute.
     minutes: VecDeque<(Range<u32>, MinuteSummary)>,
     /// The time that the samples of the current minute cover.
     seconds: f64,
@@ -135,7 +136,8 @@ impl HealthMonitor {
         runs.flat_map(|(run, summary)| run.clone().map(|minute| (minute, *summary))).collect()
     }
 
-    /// The lag that rows had when they reached a relation at `time`, interpolated between the samples and the `current` time and lag.
+    /// The lag that rows had when they reached a relation at `time`, interpolated between the
+    /// samples and the `current` time and lag.
     pub(super) fn input_lag_at(
         &self,
         relation: ObjectId,

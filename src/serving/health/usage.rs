@@ -15,7 +15,8 @@ pub(crate) struct JobUsage {
     pub busy: f64,
     /// The largest share of time that a shard waited for its consumers.
     pub backpressure: f64,
-    /// The operator that took the largest share of one shard's time, with its fragment and that share.
+    /// The operator that took the largest share of one shard's time, with its fragment and that
+    /// share.
     pub bottleneck: Option<(Arc<str>, FragmentId, f64)>,
     pub state_bytes: u64,
     pub storage_bytes: u64,

@@ -88,7 +88,8 @@ impl AdapterExec {
         Self::derived(input, AdapterMode::Wraps(execute))
     }
 
-    /// The rows of `original`, computed from those of `input`. It claims nothing, so it may be used before sorts and exchanges are placed.
+    /// The rows of `original`, computed from those of `input`. It claims nothing, so it may be used
+    /// before sorts and exchanges are placed.
     pub fn replacing(original: Plan, input: Plan, flat_map: FlatMap) -> Plan {
         Self::derived(input, AdapterMode::Replaces(original, flat_map))
     }
@@ -120,7 +121,8 @@ impl AdapterExec {
             };
             futures::stream::iter(std::iter::from_fn(next)).boxed()
         });
-        // One batch can have any number of parts, and the statement must be able to end between them.
+        // One batch can have any number of parts, and the statement must be able to end between
+        // them.
         datafusion::physical_plan::coop::make_cooperative(Box::pin(RecordBatchStreamAdapter::new(
             self.schema(),
             batches,
@@ -244,7 +246,8 @@ impl ExecutionPlan for AdapterExec {
         vec![if is_transparent(self) { ChildStats::At(partition) } else { ChildStats::Skip }]
     }
 
-    /// Only the number of rows is passed on: a filter takes a column with equal bounds for a constant.
+    /// Only the number of rows is passed on: a filter takes a column with equal bounds for a
+    /// constant.
     fn statistics_from_inputs(
         &self,
         inputs: &[Arc<Statistics>],

@@ -1,9 +1,10 @@
 //! Smaller batches for the operators that meet wide rows.
 //!
-//! DataFusion's filters, exchanges, sorts, joins and aggregates build batches of a fixed number of rows, whatever their width, and that number is set
-//! before the first row is read. So their inputs are watched. When the rows are too wide, the query starts again with fewer rows per batch for that
-//! operator and those above it. A query that has returned rows or has side effects cannot start again: it goes on while its batches fit, and fails
-//! with 53200 otherwise.
+//! DataFusion's filters, exchanges, sorts, joins and aggregates build batches of a fixed number of
+//! rows, whatever their width, and that number is set before the first row is read. So their inputs
+//! are watched. When the rows are too wide, the query starts again with fewer rows per batch for
+//! that operator and those above it. A query that has returned rows or has side effects cannot
+//! start again: it goes on while its batches fit, and fails with 53200 otherwise.
 
 use super::Plan;
 use super::adapter::AdapterExec;
@@ -73,7 +74,8 @@ enum InputBuffering {
 }
 
 impl BatchSizes {
-    /// Decides, before the first row or error is returned, whether the query starts again. If it does not, it never will.
+    /// Decides, before the first row or error is returned, whether the query starts again. If it
+    /// does not, it never will.
     pub fn should_restart(&self) -> bool {
         let mut learnt = self.0.lock();
         let restarts = std::mem::take(&mut learnt.wants_restart);
@@ -192,7 +194,8 @@ impl BatchSizeMonitor {
         Ok(AdapterExec::wrapping(node, Arc::new(execute)))
     }
 
-    /// Requests a restart with at most `rows` rows per batch. Returns whether this attempt must stop.
+    /// Requests a restart with at most `rows` rows per batch. Returns whether this attempt must
+    /// stop.
     fn shrink(&self, rows: usize) -> bool {
         let mut learnt = self.sizes.0.lock();
         if learnt.attempt != self.attempt {
@@ -211,7 +214,8 @@ impl BatchSizeMonitor {
         restarts
     }
 
-    /// The operator's output. If its own expressions needed too much memory, fewer rows at a time may do.
+    /// The operator's output. If its own expressions needed too much memory, fewer rows at a time
+    /// may do.
     fn output(&self, batches: SendableRecordBatchStream) -> SendableRecordBatchStream {
         let watched = self.clone();
         let schema = batches.schema();

@@ -1,7 +1,9 @@
-//! A hash join that spills. All partitions of the probe side share one hash table, so neither input is repartitioned.
+//! A hash join that spills. All partitions of the probe side share one hash table, so neither input
+//! is repartitioned.
 //!
-//! If the build side fits in memory, its keys become runtime filters. Otherwise both sides are partitioned into temporary files by the hash
-//! of their keys, and the pairs of files are joined one after the other, in the same way. DataFusion's operator matches the rows.
+//! If the build side fits in memory, its keys become runtime filters. Otherwise both sides are
+//! partitioned into temporary files by the hash of their keys, and the pairs of files are joined
+//! one after the other, in the same way. DataFusion's operator matches the rows.
 
 use super::Plan;
 use super::runtime_filter::{self, PushedFilter, RuntimeFilter};
@@ -33,7 +35,8 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 
 const FAN_OUT: usize = 16;
-/// What is still too large after so many rounds of partitioning has one key on both sides, and gets all memory that it can.
+/// What is still too large after so many rounds of partitioning has one key on both sides, and gets
+/// all memory that it can.
 const MAX_DEPTH: u64 = 3;
 /// The hash table's bytes per row.
 const ENTRY_BYTES: usize = 40;
@@ -52,7 +55,8 @@ pub(crate) struct HybridHashJoinExec {
     metrics: ExecutionPlanMetricsSet,
 }
 
-/// Replaces the hash joins over stored relations. A recursive term runs many times, and its scans would keep the filters of earlier rounds.
+/// Replaces the hash joins over stored relations. A recursive term runs many times, and its scans
+/// would keep the filters of earlier rounds.
 pub(super) fn replace_all(plan: Plan) -> Result<Plan> {
     if plan.has(|node| node.is::<RecursiveQueryExec>()) {
         return Ok(plan);
@@ -157,7 +161,8 @@ impl JoinPass {
             }
             drop(rest);
             self.filter_probe_side(&batches, &probe)?;
-            // One batch, so that the operator does not make a second copy. It reserves the memory itself.
+            // One batch, so that the operator does not make a second copy. It reserves the memory
+            // itself.
             let rows = arrow::compute::concat_batches(&build.schema(), &batches)?;
             let rows = futures::stream::once(async move {
                 drop(memory);
@@ -171,7 +176,8 @@ impl JoinPass {
         })
     }
 
-    /// Whether a batch stays in memory. A join takes at most a third of what is free, which leaves room for its copy and for other operators.
+    /// Whether a batch stays in memory. A join takes at most a third of what is free, which leaves
+    /// room for its copy and for other operators.
     fn reserve(&self, memory: &MemoryReservation, batch: &RecordBatch) -> Result<bool> {
         let bytes = eddyline_types::chunk::slice_bytes(batch) + batch.num_rows() * ENTRY_BYTES;
         if self.depth == MAX_DEPTH {
@@ -263,7 +269,8 @@ impl JoinPass {
             .transpose()
     }
 
-    /// Each pair builds on its smaller side, so a key that is frequent on one side only never has to fit in memory.
+    /// Each pair builds on its smaller side, so a key that is frequent on one side only never has
+    /// to fit in memory.
     fn join_partitions(
         self,
         builds: Vec<(Plan, usize)>,

@@ -1,10 +1,11 @@
 //! Our changes to DataFusion's physical plans.
 //!
-//! `sort_orders` places sorts and exchanges without trusting operators' declared properties. `projection` and `unnest` replace the operators
-//! whose output can be far larger than their input, and `batch_sizes` shrinks the batches of the others where rows are wide.
-//! `pushdown` keeps computed columns above the operators that drop rows. `recursion` runs WITH RECURSIVE.
-//! All of them insert the node of `adapter`. `scan` and `hash_join` are operators of our own, which `runtime_filter` connects.
-//! `term_scan` lets a scan use a GIN index.
+//! `sort_orders` places sorts and exchanges without trusting operators' declared properties.
+//! `projection` and `unnest` replace the operators whose output can be far larger than their input,
+//! and `batch_sizes` shrinks the batches of the others where rows are wide. `pushdown` keeps
+//! computed columns above the operators that drop rows. `recursion` runs WITH RECURSIVE. All of
+//! them insert the node of `adapter`. `scan` and `hash_join` are operators of our own, which
+//! `runtime_filter` connects. `term_scan` lets a scan use a GIN index.
 
 mod adapter;
 mod batch_sizes;

@@ -1,4 +1,5 @@
-//! Projections that split a batch whose computed values are large, instead of computing them all at once.
+//! Projections that split a batch whose computed values are large, instead of computing them all at
+//! once.
 
 use super::Plan;
 use super::adapter::{AdapterExec, FlatMap, OutputBatches};
@@ -16,7 +17,8 @@ use eddyline_expr::walk::WalkTree;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// Evaluates expressions over one partition's batches. Clones share the estimate of the output size.
+/// Evaluates expressions over one partition's batches. Clones share the estimate of the output
+/// size.
 #[derive(Clone)]
 pub(super) struct SplittingEvaluator {
     exprs: Arc<[Arc<dyn PhysicalExpr>]>,
@@ -48,7 +50,8 @@ impl SplittingEvaluator {
         }
     }
 
-    /// Takes the first rows off a batch, and returns their number and their values. `None`: the batch is empty.
+    /// Takes the first rows off a batch, and returns their number and their values. `None`: the
+    /// batch is empty.
     pub fn next_part(
         &self,
         batch: &mut RecordBatch,

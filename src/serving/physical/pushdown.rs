@@ -1,6 +1,8 @@
-//! Keeps DataFusion's `ProjectionPushdown` from moving computed columns below a filter, sort or limit.
+//! Keeps DataFusion's `ProjectionPushdown` from moving computed columns below a filter, sort or
+//! limit.
 //!
-//! There they would be computed for rows that the query drops: `SELECT k, a::int + b::int FROM t WHERE k LIKE 'num%'` would fail on the other rows.
+//! There they would be computed for rows that the query drops: `SELECT k, a::int + b::int FROM t
+//! WHERE k LIKE 'num%'` would fail on the other rows.
 
 use super::Plan;
 use super::adapter::AdapterExec;

@@ -1,4 +1,5 @@
-//! Runs WITH RECURSIVE. Unlike DataFusion's operator, this lets a term scan its work table several times, and UNION uses SQL equality.
+//! Runs WITH RECURSIVE. Unlike DataFusion's operator, this lets a term scan its work table several
+//! times, and UNION uses SQL equality.
 
 use super::Plan;
 use super::adapter::AdapterExec;
@@ -27,7 +28,8 @@ use futures::TryStreamExt;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// The rows of the previous round. It is part of the task context, because copies of one query may run side by side.
+/// The rows of the previous round. It is part of the task context, because copies of one query may
+/// run side by side.
 struct WorkTable {
     name: String,
     rows: Mutex<Vec<RecordBatch>>,

@@ -1,4 +1,5 @@
-//! Runtime filters: once a join has read its build side, the scans of its probe side drop the rows whose keys cannot match.
+//! Runtime filters: once a join has read its build side, the scans of its probe side drop the rows
+//! whose keys cannot match.
 
 use super::hash_join::HybridHashJoinExec;
 use super::scan::RelationScanExec;
@@ -135,7 +136,8 @@ impl RuntimeFilter {
 #[derive(Clone, Debug)]
 pub(super) struct PushedFilter {
     pub keys: Arc<RuntimeFilter>,
-    /// Whether the scan may let further rows pass. Below an aggregate it may not: an expression could fail on an incomplete group.
+    /// Whether the scan may let further rows pass. Below an aggregate it may not: an expression
+    /// could fail on an incomplete group.
     pub is_optional: bool,
 }
 
@@ -184,7 +186,8 @@ fn push_to_column(plan: &Plan, column: usize, filter: &PushedFilter) {
         });
     } else if let Some(HybridHashJoinExec { join, .. }) = plan.downcast_ref() {
         let column = join.projection.as_ref().map_or(column, |columns| columns[column]);
-        // Never to a side whose missing rows would add output. A filter of the build side reaches the probe side through that join's own.
+        // Never to a side whose missing rows would add output. A filter of the build side reaches
+        // the probe side through that join's own.
         match (join.join_type, column.checked_sub(join.left.schema().fields().len())) {
             (JoinType::RightSemi | JoinType::RightAnti, _) => {
                 push_to_column(&join.right, column, filter)

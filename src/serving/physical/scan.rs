@@ -42,7 +42,8 @@ pub(crate) struct RelationScanExec {
     partitions: Vec<Range<VNode>>,
     /// By output column.
     runtime_filters: Arc<Mutex<Vec<(usize, PushedFilter)>>>,
-    /// The table or index that all partitions read, and the filters on it. It is chosen when the first row is wanted.
+    /// The table or index that all partitions read, and the filters on it. It is chosen when the
+    /// first row is wanted.
     access: Arc<OnceLock<(RelationReader, Vec<Expr>)>>,
     terms: Option<Arc<TermScan>>,
     properties: Arc<PlanProperties>,

@@ -1,11 +1,15 @@
 //! Places sorts and exchanges, relying only on sort orders that are proven.
 //!
-//! Every DataFusion operator claims which of its columns are constant, equivalent or sorted, and its consumer drops sort keys, ends a top-N early
-//! or aggregates in runs on that basis. Some claims are false: a constant survives an outer join or a grouping set, and a join is "sorted" by the keys of
-//! both sides. So no claim reaches a consumer here. An [`AdapterExec`] above each operator hides them all, and declares an order only where
-//! [`proven_order`] finds one. That function is the allow list; `tests/it/sort_orders.rs` tests each of its cases against PostgreSQL.
+//! Every DataFusion operator claims which of its columns are constant, equivalent or sorted, and
+//! its consumer drops sort keys, ends a top-N early or aggregates in runs on that basis. Some
+//! claims are false: a constant survives an outer join or a grouping set, and a join is "sorted" by
+//! the keys of both sides. So no claim reaches a consumer here. An [`AdapterExec`] above each
+//! operator hides them all, and declares an order only where [`proven_order`] finds one. That
+//! function is the allow list; `tests/it/sort_orders.rs` tests each of its cases against
+//! PostgreSQL.
 //!
-//! A sort that the logical plan asks for is never moved, shortened, or removed because nothing seems to need it.
+//! A sort that the logical plan asks for is never moved, shortened, or removed because nothing
+//! seems to need it.
 
 use super::adapter::{AdapterExec, is_transparent};
 use super::{Plan, unnest};
@@ -66,7 +70,8 @@ fn partitions(plan: &Plan) -> usize {
     plan.output_partitioning().partition_count()
 }
 
-/// A sort evaluates its keys several times, and takes a volatile call with constant arguments for a constant. Such keys become columns.
+/// A sort evaluates its keys several times, and takes a volatile call with constant arguments for a
+/// constant. Such keys become columns.
 fn compute_volatile_keys(node: Plan) -> Result<Transformed<Plan>> {
     let Some(sort) = node
         .downcast_ref::<SortExec>()
@@ -97,7 +102,8 @@ fn compute_volatile_keys(node: Plan) -> Result<Transformed<Plan>> {
 }
 
 fn hide_claims(node: Plan) -> Result<Transformed<Plan>> {
-    // The two halves of a plain aggregate stay adjacent, so that they can be combined. The first one has nothing to base a claim on.
+    // The two halves of a plain aggregate stay adjacent, so that they can be combined. The first
+    // one has nothing to base a claim on.
     let is_plain_partial = |input: &Plan| {
         input.downcast_ref::<AggregateExec>().is_some_and(|partial| {
             *partial.mode() == AggregateMode::Partial
@@ -202,7 +208,8 @@ fn projected(
     proven_order(input).into_iter().map_while(column).collect()
 }
 
-/// The rows of `input` in the required order, in as many partitions as before, and at most `fetch` of them.
+/// The rows of `input` in the required order, in as many partitions as before, and at most `fetch`
+/// of them.
 fn sorted(input: Plan, required: Vec<PhysicalSortRequirement>, fetch: Option<usize>) -> Plan {
     // Partitions are sorted in parallel and merged, not collected and sorted.
     let parts = if input.is::<CoalescePartitionsExec>() && input.fetch().is_none() {
@@ -262,7 +269,8 @@ fn place_sorts(node: Plan) -> Result<Transformed<Plan>> {
     replace_children_if_necessary(node, inputs).map(Transformed::yes)
 }
 
-/// An aggregate that sees the order of its calls' ORDER BY would take it for an order of its groups, which it is not for grouping sets.
+/// An aggregate that sees the order of its calls' ORDER BY would take it for an order of its
+/// groups, which it is not for grouping sets.
 pub(super) fn hide_from_aggregates(plan: Plan) -> Result<Plan> {
     let hidden = plan.map_up(|node| match node.downcast_ref::<AggregateExec>() {
         Some(aggregate)

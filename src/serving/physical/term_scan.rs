@@ -1,4 +1,5 @@
-//! The part of a scan that reads only the rows that a GIN index finds. The filters above the scan check them.
+//! The part of a scan that reads only the rows that a GIN index finds. The filters above the scan
+//! check them.
 
 use crate::reader::RelationReader;
 use crate::term_index::TermIndex;

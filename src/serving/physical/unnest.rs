@@ -1,4 +1,5 @@
-//! Set-returning functions that stream: arrays are computed for a few rows at a time, and their elements leave in batches of bounded size.
+//! Set-returning functions that stream: arrays are computed for a few rows at a time, and their
+//! elements leave in batches of bounded size.
 //!
 //! A `generate_series` that runs by itself is never an array, so it may have any length.
 
@@ -40,7 +41,8 @@ struct SetFunctions {
 }
 
 impl SetFunctions {
-    /// The operator, and its input: that of the projection that computes its arrays, if there is one.
+    /// The operator, and its input: that of the projection that computes its arrays, if there is
+    /// one.
     fn of(unnest: &UnnestExec, schema: SchemaRef) -> Option<(Self, Plan)> {
         let before = unnest.input().schema();
         let lists: Vec<usize> =

@@ -17,8 +17,9 @@ use std::sync::Arc;
 /// A reader that has reported nothing for longer is held up, and its lag grows.
 const REPORT_SECONDS: f64 = 3.0;
 
-const DEGRADED: &str = "the table could not hold some values; see eddy_catalog.errors. \
-                        Change the column's type, or correct them at the source and run ALTER TABLE ... RESNAPSHOT.";
+const DEGRADED: &str = "the table could not hold some values; see eddy_catalog.errors. Change the \
+                        column's type, or correct them at the source and run ALTER TABLE ... \
+                        RESNAPSHOT.";
 
 /// The status of a CDC source.
 #[derive(Clone, Debug, Default)]
@@ -68,7 +69,8 @@ pub fn cdc_source_row(catalog: &Catalog, splits: &[SourceRow], source: &Relation
     CdcSourceRow { status, position, log, error: quarantined.or(outage) }
 }
 
-/// What it reports of a table. A table that it has not taken up, or whose RESNAPSHOT it has not seen, waits for its snapshot.
+/// What it reports of a table. A table that it has not taken up, or whose RESNAPSHOT it has not
+/// seen, waits for its snapshot.
 pub fn table_status(catalog: &Catalog, splits: &[SourceRow], table: &Relation) -> CdcTableStatus {
     let name = table_split(table.id);
     let reported = splits

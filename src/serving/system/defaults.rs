@@ -1,4 +1,5 @@
-//! Prints constant defaults as PostgreSQL does. ORMs parse that text, and take any other for a computed default.
+//! Prints constant defaults as PostgreSQL does. ORMs parse that text, and take any other for a
+//! computed default.
 
 use eddyline_protocol::ColumnDef;
 use eddyline_types::SqlType;

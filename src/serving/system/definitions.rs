@@ -11,7 +11,8 @@ use eddyline_protocol::{Catalog, Relation};
 /// Gives the names in stored SQL of a relation their own schemas, unless a search path finds them.
 pub type QualifyNames = fn(&str, &Catalog, Option<&Relation>, &[String]) -> String;
 
-/// Prints an expression of a relation as PostgreSQL does, plainly or in the pretty form. `None`: it is shown as it was written.
+/// Prints an expression of a relation as PostgreSQL does, plainly or in the pretty form. `None`: it
+/// is shown as it was written.
 pub type Deparse = fn(&str, &Catalog, &Relation, bool) -> Option<String>;
 
 /// A call whose first argument is an object id.

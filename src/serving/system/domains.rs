@@ -28,7 +28,8 @@ fn category(of: &SqlType) -> &'static str {
     }
 }
 
-/// What a domain's row of `pg_type` has in place of a composite type's values. Empty for other types.
+/// What a domain's row of `pg_type` has in place of a composite type's values. Empty for other
+/// types.
 pub(super) fn type_row(relation: &Relation) -> Vec<(&'static str, ScalarValue)> {
     let Some((domain, base)) = relation.as_domain() else { return Vec::new() };
     let (oid, modifier) = types::identity(&base);

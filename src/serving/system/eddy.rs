@@ -147,7 +147,8 @@ fn progress(
     };
     let all: u64 =
         version.stored_rows().filter(|(table, _)| is_read(table)).map(|(_, rows)| rows).sum();
-    // The scans' positions survive a restart. A table on one vnode has only the row count, which includes concurrent changes.
+    // The scans' positions survive a restart. A table on one vnode has only the row count, which
+    // includes concurrent changes.
     let percent = match backfill.progress {
         0 => (100 * read).checked_div(all),
         progress => {

@@ -1,4 +1,5 @@
-//! The rows of `eddy_catalog`. The schemas of its tables and docs/reference/catalog.md derive from these declarations.
+//! The rows of `eddy_catalog`. The schemas of its tables and docs/reference/catalog.md derive from
+//! these declarations.
 
 use super::row::{TimestampValue, system_tables};
 
@@ -37,7 +38,8 @@ system_tables! {
         created_at: TimestampValue,
     }
 
-    /// One row per source, table, view, index and sink: whether it keeps up with the outside world, and why not.
+    /// One row per source, table, view, index and sink: whether it keeps up with the outside world,
+    /// and why not.
     health: HealthRow {
         /// Relation ID.
         id: i32,
@@ -295,7 +297,8 @@ system_tables! {
         column_name: String,
         /// The watermark as a time. NULL for integer columns.
         watermark: TimestampValue,
-        /// The watermark in the column's unit. NULL before the first row and after the input has ended.
+        /// The watermark in the column's unit. NULL before the first row and after the input has
+        /// ended.
         value: Option<i64>,
         /// Distance behind the wall clock, in seconds.
         lag_seconds: Option<f64>,
@@ -364,7 +367,8 @@ system_tables! {
         job: i32,
         /// Operator that recorded it.
         operator: String,
-        /// Category, such as `decode`, `evaluate`, `source`, `constraint`, `late`, `future`, `skew` or `recursion`.
+        /// Category, such as `decode`, `evaluate`, `source`, `constraint`, `late`, `future`, `skew`
+        /// or `recursion`.
         kind: String,
         /// The expression or column that failed.
         expression: Option<String>,
@@ -440,7 +444,8 @@ system_tables! {
         node: u64,
     }
 
-    /// Each node's use of the object store and of its caches since it started. Requests are counted only for a remote store.
+    /// Each node's use of the object store and of its caches since it started. Requests are counted
+    /// only for a remote store.
     object_store: ObjectStoreRow {
         /// Node ID; 0 on a standalone server.
         node: u64,
@@ -474,9 +479,11 @@ system_tables! {
         disk_cache_capacity: u64,
         /// Files in level 0 of the whole store.
         level_0_files: u64,
-        /// Size of all SST files, including garbage and those of backups. Only the node that collects garbage reports it.
+        /// Size of all SST files, including garbage and those of backups. Only the node that
+        /// collects garbage reports it.
         stored_bytes: Option<u64>,
-        /// US dollars a month for the last hour's request rate and `stored_bytes`, at the prices of S3 Standard. Sum it over the nodes.
+        /// US dollars a month for the last hour's request rate and `stored_bytes`, at the prices of
+        /// S3 Standard. Sum it over the nodes.
         monthly_cost: f64,
     }
 
@@ -500,7 +507,8 @@ system_tables! {
         address: String,
         /// Roles, separated by commas.
         roles: String,
-        /// `leader` or `follower` for a meta node, else `running`; `drained`; `away` without recent heartbeats; `unknown` without a leader.
+        /// `leader` or `follower` for a meta node, else `running`; `drained`; `away` without recent
+        /// heartbeats; `unknown` without a leader.
         state: String,
         /// Start time.
         started_at: TimestampValue,
@@ -540,7 +548,8 @@ system_tables! {
         source: String,
     }
 
-    /// Recent logins and audited statements on this frontend. Ordinary users see only those of their own roles.
+    /// Recent logins and audited statements on this frontend. Ordinary users see only those of
+    /// their own roles.
     audit: AuditRow {
         /// Event time.
         time: TimestampValue,

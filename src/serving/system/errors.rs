@@ -1,6 +1,7 @@
 //! `eddy_catalog.errors`: the error records of the jobs that the reader owns.
 //!
-//! A record holds values of the job's inputs. They are withheld from an owner who reads one of those only through a view.
+//! A record holds values of the job's inputs. They are withheld from an owner who reads one of
+//! those only through a view.
 
 use super::SystemTableContext;
 use crate::failure::into_datafusion;
@@ -71,7 +72,8 @@ impl TableProvider for ErrorsTable {
             .jobs
             .values()
             .filter(|job| catalog.owns(&self.ctx.user, &PrivilegeObject::Relation(job.id.into())));
-        // A job that has passed no barrier has no records, and the store may not know its tables yet.
+        // A job that has passed no barrier has no records, and the store may not know its tables
+        // yet.
         let tables = own.map(|job| read(job)).filter(|errors| errors.epoch > Epoch::ZERO).collect();
         let part = ErrorsPart { snapshot, tables, limit, schema: errors_schema() };
         Ok(Arc::new(StreamingTableExec::try_new(

@@ -14,7 +14,8 @@ pub(super) const BTREE: i32 = 403;
 const GIN: i32 = 2742;
 /// The methods that PostgreSQL does not have itself.
 const METHODS: [(&str, i32); 2] = [("hnsw", 14_010), ("flat", 14_011)];
-/// Operator classes that an index may name, in PostgreSQL 15's numbers. Any other column has the default class of its type.
+/// Operator classes that an index may name, in PostgreSQL 15's numbers. Any other column has the
+/// default class of its type.
 const CLASSES: [(&str, i32); 4] = [
     ("text_ops", 3126),
     ("text_pattern_ops", 4217),

@@ -1,4 +1,5 @@
-//! Indexes and constraints in `pg_catalog` and `information_schema`. A primary key appears as the unique index that clients expect.
+//! Indexes and constraints in `pg_catalog` and `information_schema`. A primary key appears as the
+//! unique index that clients expect.
 
 use super::definitions::Deparse;
 use super::postgres::{attribute, namespace_oid, namespaces, oid, relation_of, shown, visible};

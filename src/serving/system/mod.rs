@@ -1,7 +1,8 @@
 //! The system's schemas: `pg_catalog`, `information_schema` and `eddy_catalog`.
 //!
-//! Reading order: [`state`] (runtime statistics), [`table`] (tables made when they are scanned), [`eddy`], [`postgres`] and [`information`] (the schemas),
-//! [`functions`] (what psql and drivers call). Queries over them are planned by the SQL front end like all others.
+//! Reading order: [`state`] (runtime statistics), [`table`] (tables made when they are scanned),
+//! [`eddy`], [`postgres`] and [`information`] (the schemas), [`functions`] (what psql and drivers
+//! call). Queries over them are planned by the SQL front end like all others.
 
 mod audit;
 mod builtin;
@@ -66,7 +67,8 @@ use std::sync::{Arc, LazyLock};
 pub(crate) struct SystemTableContext {
     pub store: Store,
     pub database: Arc<str>,
-    /// Who reads the tables. Rows and values are withheld when a table is scanned, so that no condition of a query sees them.
+    /// Who reads the tables. Rows and values are withheld when a table is scanned, so that no
+    /// condition of a query sees them.
     pub user: Arc<str>,
     pub deparse: definitions::Deparse,
     pub is_standard: bool,
@@ -205,7 +207,8 @@ impl SystemSchemas {
         names.into_iter().map(str::to_owned).collect()
     }
 
-    /// A function that the system's schemas have, but for those of [`SystemSchemas::session_functions`].
+    /// A function that the system's schemas have, but for those of
+    /// [`SystemSchemas::session_functions`].
     pub fn scalar_function(&self, name: &str) -> Option<Arc<ScalarUDF>> {
         static STATELESS: LazyLock<Vec<Arc<ScalarUDF>>> =
             LazyLock::new(|| functions::stateless().into_iter().map(Arc::new).collect());

@@ -1,4 +1,5 @@
-//! The columns that PostgreSQL's own tables have. Clients name them all, also those that mean nothing here.
+//! The columns that PostgreSQL's own tables have. Clients name them all, also those that mean
+//! nothing here.
 
 use super::table::timestamptz;
 use arrow::datatypes::{DataType, Field, IntervalUnit, Schema, SchemaRef};

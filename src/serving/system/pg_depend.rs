@@ -28,7 +28,8 @@ const VECTOR_EXTENSION: i32 = 14_002;
 /// The release of pgvector whose statements and settings clients may expect.
 const VECTOR_VERSION: &str = "0.8.0";
 
-/// `pg_extension`: our own schema and the type `vector` belong to built-in extensions, so that dumps leave them out.
+/// `pg_extension`: our own schema and the type `vector` belong to built-in extensions, so that
+/// dumps leave them out.
 pub(super) fn extensions(_: &Catalog, rows: &mut SystemRows) -> Result<()> {
     let (name, version) =
         (("extname", text("eddyline")), ("extversion", text(env!("CARGO_PKG_VERSION"))));
@@ -90,7 +91,8 @@ pub(super) fn rules(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     Ok(())
 }
 
-/// Whether a default, generated column or check of a table names a function. One that reads the table is left out, to avoid a cycle.
+/// Whether a default, generated column or check of a table names a function. One that reads the
+/// table is left out, to avoid a cycle.
 fn is_called_by(function: &Relation, table: &Relation) -> bool {
     let Some(definition) =
         function.function.as_ref().filter(|_| !function.depends_on.contains(&table.id))
@@ -186,7 +188,8 @@ pub(super) fn dependencies(catalog: &Catalog, rows: &mut SystemRows) -> Result<(
         if !matches!(relation.kind, RelationKind::View | RelationKind::MaterializedView) {
             continue;
         }
-        // `pg_dump` orders the refreshes of materialized views by a search that starts at these rows.
+        // `pg_dump` orders the refreshes of materialized views by a search that starts at these
+        // rows.
         rows.push(&[
             ("classid", int(CLASS)),
             ("objid", int(oid(relation))),

@@ -1,4 +1,5 @@
-//! `pg_catalog`: the rows that describe user objects, after those of [`builtin`]. OIDs are stable, because they derive from object IDs.
+//! `pg_catalog`: the rows that describe user objects, after those of [`builtin`]. OIDs are stable,
+//! because they derive from object IDs.
 
 use super::index_methods::{self, BTREE};
 use super::pg_sessions::{activity, gssapi};
@@ -161,7 +162,8 @@ fn relkind(kind: RelationKind) -> &'static str {
     }
 }
 
-/// What psql and drivers may see as relations: everything but those that are being created, functions, subscriptions, enum types and domains.
+/// What psql and drivers may see as relations: everything but those that are being created,
+/// functions, subscriptions, enum types and domains.
 pub(super) fn visible(catalog: &Catalog) -> impl Iterator<Item = &Arc<Relation>> {
     let is_shown = |kind| !matches!(kind, RelationKind::Function | RelationKind::Subscription);
     catalog.relations.values().filter(move |r| {

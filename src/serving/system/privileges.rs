@@ -160,7 +160,8 @@ pub(super) fn members(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     Ok(())
 }
 
-/// `table_privileges` and `role_table_grants` of `information_schema`; those of owners are among them.
+/// `table_privileges` and `role_table_grants` of `information_schema`; those of owners are among
+/// them.
 pub(super) fn table_grants(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     for relation in catalog
         .relations
@@ -292,7 +293,8 @@ fn has(catalog: &Catalog, user: &str, object: &PrivilegeObject, privileges: &str
     Ok(false)
 }
 
-/// `has_table_privilege` and related functions: of the session's user, or of the one that is the first argument.
+/// `has_table_privilege` and related functions: of the session's user, or of the one that is the
+/// first argument.
 pub(super) fn functions(
     facts: &SessionFunctionContext<'_>,
     ctx: &SystemTableContext,

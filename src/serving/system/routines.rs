@@ -174,7 +174,8 @@ pub(super) fn definition(catalog: &Catalog, oid: i32) -> Option<String> {
         return Some(format!("{}\n", relation.definition));
     }
     Some(format!(
-        "CREATE OR REPLACE FUNCTION {}.{}({})\n RETURNS {}\n LANGUAGE sql\n{}AS $function${}$function$\n",
+        "CREATE OR REPLACE FUNCTION {}.{}({})\n RETURNS {}\n LANGUAGE sql\n{}AS \
+         $function${}$function$\n",
         relation.schema_name,
         function.name,
         listed(&function.arguments, true),

@@ -11,7 +11,8 @@ use std::sync::Arc;
 
 /// Runtime statistics. Methods never block, and return nothing for roles that the node lacks.
 pub trait SystemState: Send + Sync + 'static {
-    /// Fetches the statistics of other nodes' shards, so that a query sees the effects of earlier statements.
+    /// Fetches the statistics of other nodes' shards, so that a query sees the effects of earlier
+    /// statements.
     fn refresh(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
@@ -164,7 +165,8 @@ pub struct SinkRow {
     pub delivered: u64,
     /// Changes that wait for the target.
     pub backlog: u64,
-    /// When all that was committed had been delivered, milliseconds since the Unix epoch; 0: not since the node started.
+    /// When all that was committed had been delivered, milliseconds since the Unix epoch; 0: not
+    /// since the node started.
     pub caught_up_ms: u64,
     /// The last delivery error.
     pub error: Option<String>,

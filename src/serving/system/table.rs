@@ -143,7 +143,8 @@ impl TableProvider for LiveTable {
     }
 }
 
-/// Rows of a table, column by column. A row names the columns that it has a value for; the others are NULL, or the type's zero if NULL is not allowed.
+/// Rows of a table, column by column. A row names the columns that it has a value for; the others
+/// are NULL, or the type's zero if NULL is not allowed.
 pub struct SystemRows {
     schema: SchemaRef,
     columns: Vec<Vec<ScalarValue>>,
@@ -156,7 +157,8 @@ impl SystemRows {
         SystemRows { schema, columns, count: 0 }
     }
 
-    /// Adds a row. Columns that the schema does not have are ignored: versions of Postgres differ in them.
+    /// Adds a row. Columns that the schema does not have are ignored: versions of Postgres differ
+    /// in them.
     pub fn push(&mut self, values: &[(&str, ScalarValue)]) -> Result<()> {
         for (field, column) in self.schema.fields().iter().zip(&mut self.columns) {
             let value = match values.iter().find(|(name, _)| name == field.name()) {

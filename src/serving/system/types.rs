@@ -1,4 +1,5 @@
-//! Types in the system catalog: the rows of user-defined ones in `pg_type` and `pg_enum`, and the names of all.
+//! Types in the system catalog: the rows of user-defined ones in `pg_type` and `pg_enum`, and the
+//! names of all.
 
 use super::postgres;
 use super::privileges::role_oid;

@@ -1,7 +1,9 @@
-//! A transaction's write set: uncommitted changes that overlay the stored rows for its own statements.
+//! A transaction's write set: uncommitted changes that overlay the stored rows for its own
+//! statements.
 //!
-//! Only the final state of each key is kept: a row or a tombstone. New rows of a table without a key get temporary negative row IDs,
-//! so that later statements can address them. The older changes of a large transaction are in temporary files.
+//! Only the final state of each key is kept: a row or a tombstone. New rows of a table without a
+//! key get temporary negative row IDs, so that later statements can address them. The older changes
+//! of a large transaction are in temporary files.
 
 use super::keys::KeySpec;
 use super::rows::altered;
@@ -148,7 +150,8 @@ pub struct TableWriteSet {
     schema: SchemaRef,
     /// By table key.
     left: BTreeMap<Vec<u8>, WriteSetEntry>,
-    /// Rows, and the first addition that is in each batch. Small batches are joined, so that there are never many.
+    /// Rows, and the first addition that is in each batch. Small batches are joined, so that there
+    /// are never many.
     batches: Vec<(RecordBatch, u32)>,
     /// Batch and first row of each addition.
     additions: Vec<(u32, u32)>,
@@ -162,7 +165,8 @@ pub struct TableWriteSet {
     pub(crate) spilled: Option<SpilledChanges>,
 }
 
-/// Table keys by the values of other columns. Entries are never removed: the caller checks the rows.
+/// Table keys by the values of other columns. Entries are never removed: the caller checks the
+/// rows.
 #[derive(Debug, Default)]
 struct SecondaryKeys {
     last_serial: u64,
@@ -280,7 +284,8 @@ impl TableWriteSet {
         self.left.is_empty() && self.spilled.is_some()
     }
 
-    /// Changes with all stored columns, in the order in which they apply. Each chunk has one weight.
+    /// Changes with all stored columns, in the order in which they apply. Each chunk has one
+    /// weight.
     fn with_row_ids(&mut self, changes: &DmlChanges) -> Result<Vec<Chunk>> {
         let mut chunks = Vec::new();
         for chunk in &changes.inserts {
@@ -335,7 +340,8 @@ impl TableWriteSet {
         self.join_small()
     }
 
-    /// Merges trailing batches until each is at least twice as large as the next, which bounds how often a row is copied.
+    /// Merges trailing batches until each is at least twice as large as the next, which bounds how
+    /// often a row is copied.
     fn join_small(&mut self) -> Result<()> {
         while let [.., (before, first), (last, second)] = self.batches.as_slice()
             && before.num_rows() < 2 * last.num_rows()
@@ -453,7 +459,8 @@ impl TableWriteSet {
     }
 }
 
-/// Table keys of rows with all columns. Temporary row IDs are all in the first vnode, so a commit keeps the order of their insertion.
+/// Table keys of rows with all columns. Temporary row IDs are all in the first vnode, so a commit
+/// keeps the order of their insertion.
 pub fn keys_of(desc: &TableDesc, rows: &RecordBatch) -> Result<BinaryArray> {
     let columns: Vec<ArrayRef> =
         desc.key_columns().iter().map(|c| rows.column(*c).clone()).collect();

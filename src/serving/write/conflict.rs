@@ -1,4 +1,5 @@
-//! INSERT against existing rows: ON CONFLICT, and a table's policy for duplicate keys. The caller has locked the values.
+//! INSERT against existing rows: ON CONFLICT, and a table's policy for duplicate keys. The caller
+//! has locked the values.
 
 use super::changes::keys_of;
 use super::constraints::duplicate;
@@ -40,7 +41,8 @@ pub struct InsertRequest<'a> {
     pub on_conflict: Option<OnConflict<'a>>,
     /// The policy for duplicate primary keys that the clause does not handle.
     pub on_duplicate: OnDuplicate,
-    /// The writer has UPDATE on the table. Without it, a row that would replace a stored one is an error.
+    /// The writer has UPDATE on the table. Without it, a row that would replace a stored one is an
+    /// error.
     pub may_replace: bool,
     /// Values of `$1`, `$2`, ...: arrays of one row.
     pub parameters: &'a [ArrayRef],
@@ -85,8 +87,14 @@ impl ConflictingRows {
 
 /// Two new rows of ON CONFLICT DO UPDATE have the same key.
 pub fn affected_twice() -> Error {
-    Error::user(SqlState::CARDINALITY_VIOLATION, "ON CONFLICT DO UPDATE command cannot affect row a second time")
-        .with_hint("Ensure that no rows proposed for insertion within the same command have duplicate constrained values.")
+    Error::user(
+        SqlState::CARDINALITY_VIOLATION,
+        "ON CONFLICT DO UPDATE command cannot affect row a second time",
+    )
+    .with_hint(
+        "Ensure that no rows proposed for insertion within the same command have duplicate \
+         constrained values.",
+    )
 }
 
 /// What the statement writes and returns.
@@ -200,8 +208,14 @@ async fn by_policy(
     let replaces = matches!(policy, OnDuplicate::Overwrite | OnDuplicate::UpdateIfNotNull)
         && matches.stored.num_rows() > 0;
     if replaces && !insertion.may_replace {
-        return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied for table {}", relation.name))
-            .with_detail("A new row has the primary key of a stored one. Replacing that row needs the UPDATE privilege."));
+        return Err(Error::user(
+            SqlState::INSUFFICIENT_PRIVILEGE,
+            format!("permission denied for table {}", relation.name),
+        )
+        .with_detail(
+            "A new row has the primary key of a stored one. Replacing that row needs the UPDATE \
+             privilege.",
+        ));
     }
     // Each row's conflicting row: a stored one (batch 0), or the closest earlier new one (batch 1).
     let mut last: HashMap<&[u8], usize> = HashMap::new();
@@ -247,7 +261,8 @@ async fn by_policy(
     }
 }
 
-/// Refuses to move a row to a primary key that is stored or `inserted`, unless an earlier row has left it.
+/// Refuses to move a row to a primary key that is stored or `inserted`, unless an earlier row has
+/// left it.
 async fn check_moved_keys(
     point: &ReadPoint,
     table: ObjectId,

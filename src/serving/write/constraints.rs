@@ -1,4 +1,5 @@
-//! Constraint checks with PostgreSQL's errors. The caller holds the locks that keep the results valid.
+//! Constraint checks with PostgreSQL's errors. The caller holds the locks that keep the results
+//! valid.
 
 use super::keys::{EncodedKeyValues, KeySpec, MatchingRows, evaluate};
 use super::sorter::{RowSorter, SortedRows};
@@ -169,7 +170,8 @@ pub async fn check_all_unique(
     Ok(())
 }
 
-/// A foreign key with both its tables. Values are those of the parent's columns unless a name says otherwise.
+/// A foreign key with both its tables. Values are those of the parent's columns unless a name says
+/// otherwise.
 #[derive(Clone, Debug)]
 #[allow(missing_docs)]
 pub struct ResolvedForeignKey {
@@ -301,7 +303,8 @@ impl ResolvedForeignKey {
         let (parent, child, name) = (&self.parent.name, &self.child.name, &self.key.name);
         let key = self.parent_spec.describe(&self.parent, &self.parent_values(orphans)?, 0);
         let message = format!(
-            "update or delete on table \"{parent}\" violates foreign key constraint \"{name}\" on table \"{child}\""
+            "update or delete on table \"{parent}\" violates foreign key constraint \"{name}\" on \
+             table \"{child}\""
         );
         let error = violation(SqlState::FOREIGN_KEY_VIOLATION, &self.child, name, message);
         Err(error.with_detail(format!("Key {key} is still referenced from table \"{child}\".")))

@@ -1,4 +1,5 @@
-//! Written values must fit their columns' declared types: text lengths, precisions, vector lengths, enum labels and domains, also in arrays and fields.
+//! Written values must fit their columns' declared types: text lengths, precisions, vector lengths,
+//! enum labels and domains, also in arrays and fields.
 
 use arrow::array::{Array, Int32Array, StructArray};
 use arrow::array::{ArrayRef, AsArray, RecordBatch, StringArray};
@@ -9,7 +10,8 @@ use eddyline_types::Result;
 use eddyline_types::vector::{VectorColumn, check_length};
 use std::sync::Arc;
 
-/// Rows that a statement writes (as for [`crate::write::rows::DmlExecution::rows`]) as their columns store them. Errors: 22001, 22P02.
+/// Rows that a statement writes (as for [`crate::write::rows::DmlExecution::rows`]) as their
+/// columns store them. Errors: 22001, 22P02.
 pub fn fit(relation: &Relation, kind: DmlKind, rows: RecordBatch) -> Result<RecordBatch> {
     if kind == DmlKind::Delete
         || relation.columns.iter().all(|c| {

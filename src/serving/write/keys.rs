@@ -1,4 +1,5 @@
-//! Finds the rows of a table that have some values, as a transaction sees them: by the primary key, by an index, or by a scan.
+//! Finds the rows of a table that have some values, as a transaction sees them: by the primary key,
+//! by an index, or by a scan.
 
 use super::changes::keys_of;
 use super::constraints::row_text;
@@ -208,7 +209,8 @@ impl KeySpec {
         )
     }
 
-    /// The parts that the key of the table, or of an index, begins with; `None`: too few to find the vnode.
+    /// The parts that the key of the table, or of an index, begins with; `None`: too few to find
+    /// the vnode.
     fn prefix(&self, relation: ObjectId, desc: &TableDesc) -> Option<Vec<usize>> {
         if self.index == Some(relation) {
             return Some(self.order.clone());
@@ -340,7 +342,8 @@ impl KeySpec {
         Ok(Some(keys))
     }
 
-    /// The values that occur more than once in the stored rows of an index, batch by batch. They are neighbours there.
+    /// The values that occur more than once in the stored rows of an index, batch by batch. They
+    /// are neighbours there.
     pub fn repeated_in(
         &self,
         point: &ReadPoint,

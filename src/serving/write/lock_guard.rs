@@ -64,7 +64,8 @@ impl LockGuard {
         }
     }
 
-    /// Once a write is visible: keeps only the locks that block DDL. A remote node releases the others by itself.
+    /// Once a write is visible: keeps only the locks that block DDL. A remote node releases the
+    /// others by itself.
     pub fn without_row_locks(self) -> LockGuard {
         match self {
             LockGuard::Local(held) => LockGuard::Local(held.writer_locks()),

@@ -1,6 +1,8 @@
-//! The lock table. Locks are held until a change is visible, so that no writer computes from a row that is about to change.
+//! The lock table. Locks are held until a change is visible, so that no writer computes from a row
+//! that is about to change.
 //!
-//! Locks belong to a session and are reentrant. A wait that would deadlock fails with 40P01. Many row locks escalate to a table lock.
+//! Locks belong to a session and are reentrant. A wait that would deadlock fails with 40P01. Many
+//! row locks escalate to a table lock.
 
 use super::versions::{RecentWrites, WrittenRows};
 use arrow::array::Array;
@@ -15,7 +17,8 @@ use tokio::sync::Notify;
 /// The threshold for lock escalation.
 pub const MAX_ROWS: usize = 10_000;
 
-/// A named lock that a write holds in shared mode after its commit has timed out. DDL that reads the table's rows waits for it.
+/// A named lock that a write holds in shared mode after its commit has timed out. DDL that reads
+/// the table's rows waits for it.
 pub const STUCK_WRITE_LOCK: &[u8] = b"stuck write";
 
 /// Identifies a session. In a cluster the upper half holds the node ID.
@@ -41,7 +44,8 @@ struct LockTableState {
     /// Each holder with its mode and acquisition count.
     holders: HashMap<LockTag, Vec<(LockOwner, bool, usize)>>,
     waits: BTreeMap<LockOwner, LockClaim>,
-    /// Each waiter's signal, with the owner that it waits for. A release wakes only that owner's waiters.
+    /// Each waiter's signal, with the owner that it waits for. A release wakes only that owner's
+    /// waiters.
     wakers: BTreeMap<LockOwner, (LockOwner, Arc<Notify>)>,
     /// The holders of loads, which are not in `holders`.
     loads: Vec<(LockOwner, LockTag)>,
@@ -86,8 +90,8 @@ impl LockTableState {
             .for_each(|(_, waker)| waker.notify_one());
     }
 
-    /// The owners that block a claim. A new shared claim on a named lock also queues behind exclusive waiters, and a row
-    /// behind waiting loads, which would otherwise starve.
+    /// The owners that block a claim. A new shared claim on a named lock also queues behind
+    /// exclusive waiters, and a row behind waiting loads, which would otherwise starve.
     fn blockers(&self, owner: LockOwner, (lockable, is_exclusive): &LockClaim) -> Vec<LockOwner> {
         if matches!(lockable.1, LockResource::Load(_)) {
             return self.row_holders(lockable).filter(|holder| *holder != owner).collect();
@@ -235,7 +239,8 @@ impl RowLocks {
         self.writes.lock().is_written_since(table, rows, since)
     }
 
-    /// Waits for one claim. The statement's timeout bounds it, by dropping the call. Gives whether it had to wait.
+    /// Waits for one claim. The statement's timeout bounds it, by dropping the call. Gives whether
+    /// it had to wait.
     async fn acquire(&self, owner: LockOwner, claim: &LockClaim) -> Result<bool> {
         let mut waiting = None;
         let released = Arc::new(Notify::new());
@@ -284,7 +289,8 @@ impl LocalLockGuard {
         Ok(waited)
     }
 
-    /// A second guard for the locks that keep DDL off the written tables. A commit holds it until it knows its outcome.
+    /// A second guard for the locks that keep DDL off the written tables. A commit holds it until
+    /// it knows its outcome.
     pub fn writer_locks(&self) -> LocalLockGuard {
         let claims: Vec<LockClaim> =
             self.claims.iter().filter(|claim| is_writer_lock(claim)).cloned().collect();
@@ -293,7 +299,8 @@ impl LocalLockGuard {
         LocalLockGuard { locks: self.locks.clone(), owner: self.owner, claims }
     }
 
-    /// Replaces the locks that keep DDL off the written tables with [`STUCK_WRITE_LOCK`], so that the tables can be dropped.
+    /// Replaces the locks that keep DDL off the written tables with [`STUCK_WRITE_LOCK`], so that
+    /// the tables can be dropped.
     pub fn mark_stuck(&mut self) {
         let mut state = self.locks.state.lock();
         for claim in self.claims.iter_mut().filter(|claim| is_writer_lock(claim)) {

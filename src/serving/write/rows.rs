@@ -1,7 +1,9 @@
-//! What INSERT, UPDATE and DELETE write: computes the rows, checks NOT NULL, and evaluates RETURNING. Sends nothing.
+//! What INSERT, UPDATE and DELETE write: computes the rows, checks NOT NULL, and evaluates
+//! RETURNING. Sends nothing.
 //!
-//! An inserted row replaces a stored one with the same primary key; within a statement the last one wins. The caller locks
-//! the rows that it touches ([`touched`]) and computes it again if they were changed in between ([`are_unchanged`]).
+//! An inserted row replaces a stored one with the same primary key; within a statement the last one
+//! wins. The caller locks the rows that it touches ([`touched`]) and computes it again if they were
+//! changed in between ([`are_unchanged`]).
 
 use super::constraints::{self, row_text};
 use crate::cancel::CancelToken;
@@ -39,9 +41,11 @@ pub struct DmlExecution<'a> {
     pub relation: ObjectId,
     /// Which statement.
     pub kind: DmlKind,
-    /// INSERT: the new rows, all columns in storage order but the hidden row id. DELETE: the stored rows. UPDATE: the stored rows followed by the new ones.
+    /// INSERT: the new rows, all columns in storage order but the hidden row id. DELETE: the stored
+    /// rows. UPDATE: the stored rows followed by the new ones.
     pub rows: &'a BoundQuery,
-    /// Fast path for `rows`: a point read (`None`: one empty row), and expressions over its columns, the parameters and `now()`.
+    /// Fast path for `rows`: a point read (`None`: one empty row), and expressions over its
+    /// columns, the parameters and `now()`.
     pub short: Option<(Option<PointRead<'a>>, &'a [CompiledExpr])>,
     /// The direct plan of `rows`.
     pub direct: Option<&'a crate::direct::DirectPlan>,
@@ -101,7 +105,8 @@ pub(super) fn task_failed(error: impl std::fmt::Display) -> Error {
     Error::internal(format!("DML task failed: {error}"))
 }
 
-/// The table keys of the changed rows; `None` if there are too many to lock individually. New rows without a key are omitted.
+/// The table keys of the changed rows; `None` if there are too many to lock individually. New rows
+/// without a key are omitted.
 pub fn touched(
     relation: &Relation,
     desc: &TableDesc,
@@ -132,7 +137,8 @@ pub fn all_touched(
     Ok(all.iter().flat_map(|keys| keys.iter()).collect())
 }
 
-/// The table keys of the rows that are deleted or get another key. An update has its old rows, then its new ones in the same order.
+/// The table keys of the rows that are deleted or get another key. An update has its old rows, then
+/// its new ones in the same order.
 pub fn removed_keys(desc: &TableDesc, changes: &DmlChanges) -> Result<BinaryArray> {
     let (old, new): (Vec<_>, Vec<_>) = changes
         .changes
@@ -155,7 +161,8 @@ pub fn removed_keys(desc: &TableDesc, changes: &DmlChanges) -> Result<BinaryArra
     Ok(old.iter().flatten().filter(|key| successors.next() != Some(*key)).collect())
 }
 
-/// Whether rows of a table are the same at both points. Many rows (`None`) are not compared: then any new epoch counts.
+/// Whether rows of a table are the same at both points. Many rows (`None`) are not compared: then
+/// any new epoch counts.
 pub async fn are_unchanged(
     before: &ReadPoint,
     now: &ReadPoint,
@@ -215,7 +222,8 @@ async fn check_keys_free(point: &ReadPoint, relation: &Relation, rows: &RecordBa
     }
 }
 
-/// Coerces rows from COPY or REST to their columns' declared types. `rows` is laid out as [`DmlExecution::rows`].
+/// Coerces rows from COPY or REST to their columns' declared types. `rows` is laid out as
+/// [`DmlExecution::rows`].
 pub fn fitted(relation: &Relation, rows: RecordBatch) -> Result<RecordBatch> {
     declared_types::fit(relation, DmlKind::Insert, rows)
 }
@@ -299,7 +307,8 @@ pub fn from_rows(
     Ok(DmlRows { changes, affected, returning })
 }
 
-/// The changes of an INSERT, and its rows with all columns of the relation for RETURNING (a row id is NULL there).
+/// The changes of an INSERT, and its rows with all columns of the relation for RETURNING (a row id
+/// is NULL there).
 fn insert(
     relation: &Relation,
     rows: RecordBatch,
@@ -327,7 +336,8 @@ fn insert(
     Ok((DmlChanges::new(weighted(&rows, 1)?, Vec::new()), visible))
 }
 
-/// The changes of an UPDATE. A row that keeps its values is included, because it is locked and gets a new version.
+/// The changes of an UPDATE. A row that keeps its values is included, because it is locked and gets
+/// a new version.
 fn update(relation: &Relation, rows: &RecordBatch) -> Result<(DmlChanges, RecordBatch)> {
     let width = relation.columns.len();
     let stored: Vec<usize> = (0..width).collect();
@@ -341,7 +351,8 @@ fn update(relation: &Relation, rows: &RecordBatch) -> Result<(DmlChanges, Record
     Ok((DmlChanges::new(Vec::new(), [weighted(&old, -1)?, weighted(&new, 1)?].concat()), new))
 }
 
-/// Drops the deletes of rows that an UPDATE writes back unchanged. The table then ignores those rows, and its readers see no change.
+/// Drops the deletes of rows that an UPDATE writes back unchanged. The table then ignores those
+/// rows, and its readers see no change.
 pub fn without_redundant_deletes(mut changes: DmlChanges) -> Result<DmlChanges> {
     let deletes = changes
         .changes
@@ -421,7 +432,8 @@ pub(super) fn row_bytes(columns: &[ArrayRef]) -> Result<arrow_row::Rows> {
     Ok(RowConverter::new(fields)?.convert_columns(columns)?)
 }
 
-/// Keeps the last row of each key: inside an epoch rows have no order, so a statement that has two for one key must decide by itself.
+/// Keeps the last row of each key: inside an epoch rows have no order, so a statement that has two
+/// for one key must decide by itself.
 fn last_of_each_key(
     relation: &Relation,
     rows: RecordBatch,

@@ -33,7 +33,8 @@ pub fn working_bytes(rows: &RecordBatch) -> usize {
 pub struct SpilledChanges {
     pub(crate) rows: SpilledRows,
     row_id: Option<usize>,
-    /// For each [`KeySpec`] that was looked up: the table keys by value, of the rows up to an epoch. Shared with savepoints.
+    /// For each [`KeySpec`] that was looked up: the table keys by value, of the rows up to an
+    /// epoch. Shared with savepoints.
     secondary: Arc<tokio::sync::Mutex<HashMap<Vec<u8>, (Epoch, RowSorter)>>>,
 }
 
@@ -55,7 +56,8 @@ impl SpilledChanges {
         values: &BinaryArray,
     ) -> Result<Option<Vec<Vec<u8>>>> {
         let mut all = self.secondary.lock().await;
-        // An index is built anew after an interruption, and after a rollback, which may uncover rows that it has not seen.
+        // An index is built anew after an interruption, and after a rollback, which may uncover
+        // rows that it has not seen.
         let known = all.remove(&spec.map_name()).filter(|(epoch, _)| self.rows.includes(*epoch));
         let (entered, mut index) =
             known.unwrap_or_else(|| (Epoch::ZERO, RowSorter::new(self.rows.store())));

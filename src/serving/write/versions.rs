@@ -1,6 +1,8 @@
-//! The epochs of recent writes by row, so that a snapshot transaction also conflicts with a write that left the same values.
+//! The epochs of recent writes by row, so that a snapshot transaction also conflicts with a write
+//! that left the same values.
 //!
-//! The store cannot tell: merges change the epochs of rows. For a write that is no longer recorded, the caller compares values.
+//! The store cannot tell: merges change the epochs of rows. For a write that is no longer recorded,
+//! the caller compares values.
 
 use super::rows::touched;
 use arrow::array::BinaryArray;
@@ -31,7 +33,8 @@ impl WrittenRows {
     }
 }
 
-/// The generation and epoch of each row's last write, in two halves: the older one is dropped when the newer one is full.
+/// The generation and epoch of each row's last write, in two halves: the older one is dropped when
+/// the newer one is full.
 #[derive(Default)]
 pub(super) struct RecentWrites([HashMap<(ObjectId, u64), (u64, Epoch)>; 2]);
 

@@ -1,4 +1,5 @@
-//! Advisory locks. In a cluster they are named locks on one hidden table, so all frontends share them.
+//! Advisory locks. In a cluster they are named locks on one hidden table, so all frontends share
+//! them.
 
 use super::{PendingAction, SessionControl, void};
 use crate::run::idempotency;

@@ -1,4 +1,5 @@
-//! What a session shares with the functions that its queries call: advisory locks, LISTEN and NOTIFY, and signals to other sessions.
+//! What a session shares with the functions that its queries call: advisory locks, LISTEN and
+//! NOTIFY, and signals to other sessions.
 
 pub(crate) mod advisory;
 mod notify;
@@ -36,7 +37,8 @@ pub(crate) struct SessionControl {
 struct ControlState {
     is_in_transaction: bool,
     lock_timeout_ms: u64,
-    /// Advisory locks of the session, by name and exclusive mode: one for each time that it was taken.
+    /// Advisory locks of the session, by name and exclusive mode: one for each time that it was
+    /// taken.
     advisory: HashMap<(Vec<u8>, bool), Vec<SharedLockGuard>>,
     advisory_owner: i32,
     /// Actions to finish at the end of the transaction, in order.
@@ -124,7 +126,8 @@ impl SessionControl {
         spawn::waiting(|| spawn::handle().block_on(self.entry.cancel().race(work)))
     }
 
-    /// Calls a function in another language, until it returns or the statement is cancelled. The optimizer may do so on any thread.
+    /// Calls a function in another language, until it returns or the statement is cancelled. The
+    /// optimizer may do so on any thread.
     pub fn call_routine(
         &self,
         routine: &Arc<Routine>,

@@ -1,4 +1,5 @@
-//! LISTEN and NOTIFY. A single node delivers directly; in a cluster notifications pass through the meta log, which orders them.
+//! LISTEN and NOTIFY. A single node delivers directly; in a cluster notifications pass through the
+//! meta log, which orders them.
 
 use super::{PendingAction, SessionControl};
 use crate::frontend::Frontend;
@@ -93,7 +94,8 @@ impl SessionControl {
         Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, problem))
     }
 
-    /// Adds a notification to the transaction, unless it has an equal one. 53200: the client's share of memory is used up.
+    /// Adds a notification to the transaction, unless it has an equal one. 53200: the client's
+    /// share of memory is used up.
     async fn queue(&self, notification: Notification) -> Result<()> {
         let bytes = ENTRY_BYTES
             + notification.database.len()

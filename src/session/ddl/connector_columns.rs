@@ -1,7 +1,8 @@
 //! The plan of a table with a connector while a transaction alters it, and after a rollback.
 //!
-//! Until the commit, the connector reads records as the committed table does. The exceptions are NOT NULL and a new column that
-//! needs a value for each row: the connector applies them at once, and must stop after a rollback.
+//! Until the commit, the connector reads records as the committed table does. The exceptions are
+//! NOT NULL and a new column that needs a value for each row: the connector applies them at once,
+//! and must stop after a rollback.
 
 use crate::frontend::Frontend;
 use crate::run::idempotency::internal_session;
@@ -27,7 +28,8 @@ fn has_reader(table: &Relation) -> bool {
         && table.spec.as_ref().is_some_and(|spec| !spec.is_pushed())
 }
 
-/// Whether a table's connector can get a plan that is undone after a rollback. Meta members of earlier releases would refuse it.
+/// Whether a table's connector can get a plan that is undone after a rollback. Meta members of
+/// earlier releases would refuse it.
 pub(super) fn has_interim_plan(committed: &Catalog, id: ObjectId) -> bool {
     committed.codec >= FUNCTION_REVISIONS
         && committed.relations.get(&id).is_some_and(|table| has_reader(table))
@@ -84,7 +86,8 @@ pub(super) fn interim_plan(
     eddyline_sql::replan_table(catalog, &table)
 }
 
-/// The change that makes a table's job read the columns of this catalog, if a rollback or an earlier release has left it with others.
+/// The change that makes a table's job read the columns of this catalog, if a rollback or an
+/// earlier release has left it with others.
 pub(super) fn repair(catalog: &Catalog, id: ObjectId) -> Result<Option<CatalogChange>> {
     let table = catalog
         .relations
@@ -144,7 +147,8 @@ async fn replan(frontend: &Frontend, id: ObjectId) -> Result<()> {
 }
 
 impl Frontend {
-    /// Restores a table's plan in the background, once the transaction has ended that holds the sender of `lifetime`.
+    /// Restores a table's plan in the background, once the transaction has ended that holds the
+    /// sender of `lifetime`.
     pub(super) fn restore_connector_columns(
         &self,
         table: ObjectId,

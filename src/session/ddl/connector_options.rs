@@ -1,4 +1,5 @@
-//! Keeps one ALTER from undoing another: a catalog change carries all options of a connector, not only those that it sets.
+//! Keeps one ALTER from undoing another: a catalog change carries all options of a connector, not
+//! only those that it sets.
 
 use crate::meta_client::MetaClient;
 use eddyline_protocol::catalog::CatalogChange;
@@ -24,7 +25,8 @@ pub(super) fn expect(committed: &Catalog, seen: &Relation) -> Option<CatalogChan
     })
 }
 
-/// Commits a statement outside a transaction, on top of whatever has changed since the relation was `seen`.
+/// Commits a statement outside a transaction, on top of whatever has changed since the relation was
+/// `seen`.
 pub(super) async fn commit(
     meta: &dyn MetaClient,
     seen: &Relation,

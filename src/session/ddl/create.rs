@@ -169,7 +169,8 @@ async fn create_or_cancel(
     if let Err(e) = &created
         && cancel.reason().is_some()
     {
-        // Unless the CREATE has just completed, it is rolled back before the client gets a response.
+        // Unless the CREATE has just completed, it is rolled back before the client gets a
+        // response.
         let _ = coordinator.request(MetaRequest::CancelCreate { token }).await;
         created = match clock::timeout(CANCEL_TIMEOUT, creating).await {
             Some(Ok(id)) => Ok(id),
@@ -185,7 +186,8 @@ fn reads_generator(graph: &FragmentGraph) -> bool {
     graph.fragments.iter().any(|f| matches!(&f.head, FragmentHead::Source { spec, .. } if eddyline_connect::gives_rows_at_once(spec)))
 }
 
-/// Creates a relation, retrying if a participating node fails. A failed attempt leaves nothing behind.
+/// Creates a relation, retrying if a participating node fails. A failed attempt leaves nothing
+/// behind.
 pub(crate) async fn create_on_nodes(
     coordinator: &dyn MetaClient,
     token: u64,
@@ -231,7 +233,8 @@ impl Drop for CancelCreateOnDrop {
 }
 
 /// Checks a connector's options, its owner's privileges and its connection.
-/// `before`: the options before an ALTER. If only common ones differ, as for PAUSE, they are only validated. Gives the warnings.
+/// `before`: the options before an ALTER. If only common ones differ, as for PAUSE, they are only
+/// validated. Gives the warnings.
 pub(super) async fn check_connector(
     session: &Session,
     relation: &Relation,

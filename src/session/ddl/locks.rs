@@ -1,4 +1,5 @@
-//! DDL locks the tables that it changes against writers, until its transaction ends. Readers take no locks.
+//! DDL locks the tables that it changes against writers, until its transaction ends. Readers take
+//! no locks.
 
 use super::DdlRun;
 use crate::write::locks;
@@ -58,7 +59,8 @@ fn definition(catalog: &Catalog, table: ObjectId) -> Vec<Arc<Relation>> {
 }
 
 impl DdlRun<'_> {
-    /// Takes a statement's locks in ID order. Outside a transaction, the caller holds them until its change is committed.
+    /// Takes a statement's locks in ID order. Outside a transaction, the caller holds them until
+    /// its change is committed.
     pub(super) async fn lock_tables(&mut self, steps: &[DdlStep]) -> Result<Option<LockGuard>> {
         let bound_in = self.session.catalog();
         let read: BTreeSet<ObjectId> = steps

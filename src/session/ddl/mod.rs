@@ -1,7 +1,9 @@
 //! Runs statements that change the catalog.
 //!
-//! A single-step statement outside a transaction is one request to meta. Any other runs in a transaction: [`staging`] builds new relations
-//! invisibly, and `session_catalog` holds the changes until commit. [`create`] has CREATE, [`rows`] the steps over existing rows, [`replace`] the replacements.
+//! A single-step statement outside a transaction is one request to meta. Any other runs in a
+//! transaction: [`staging`] builds new relations invisibly, and `session_catalog` holds the changes
+//! until commit. [`create`] has CREATE, [`rows`] the steps over existing rows, [`replace`] the
+//! replacements.
 
 mod connector_columns;
 mod connector_options;
@@ -289,7 +291,8 @@ impl<'a> DdlRun<'a> {
                 constraints::check_deferred(self.session, Some(relation.id), self.cancel).await?;
             }
             CatalogChange::CreateDatabase { .. } => {
-                return database::change(self.session, change, "CREATE DATABASE", self.cancel).await;
+                return database::change(self.session, change, "CREATE DATABASE", self.cancel)
+                    .await;
             }
             _ => {}
         }

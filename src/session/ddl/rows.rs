@@ -1,4 +1,5 @@
-//! The steps of DDL that read or write all rows of a table. They read the newest rows, whatever the transaction's snapshot: the table is locked.
+//! The steps of DDL that read or write all rows of a table. They read the newest rows, whatever the
+//! transaction's snapshot: the table is locked.
 
 use super::{DdlRun, connector_columns, staging};
 use crate::run::query;
@@ -151,7 +152,8 @@ impl DdlRun<'_> {
             .map(drop)
     }
 
-    /// Replaces a table by an empty one with this plan. The rows are deleted instead if they are few, or if views or its history need that.
+    /// Replaces a table by an empty one with this plan. The rows are deleted instead if they are
+    /// few, or if views or its history need that.
     pub(super) async fn truncate(
         &mut self,
         dml: &DmlStatement,
@@ -192,7 +194,8 @@ impl DdlRun<'_> {
     pub(super) async fn validate(&mut self, table: ObjectId, rule: &ValidationRule) -> Result<()> {
         self.validate_rows(table, rule).await?;
         let table = self.relation(table)?;
-        // No lock stops a connector. It enforces NOT NULL only now, so that a statement which fails anyway rejects no record.
+        // No lock stops a connector. It enforces NOT NULL only now, so that a statement which fails
+        // anyway rejects no record.
         if matches!(rule, ValidationRule::NotNull(_))
             && connector_columns::has_interim_plan(&self.session.frontend.catalog(), table.id)
         {
@@ -254,7 +257,8 @@ impl DdlRun<'_> {
             .await
     }
 
-    /// Fails if a unique index has duplicates. The index has the committed rows; the transaction's own may add or remove duplicates.
+    /// Fails if a unique index has duplicates. The index has the committed rows; the transaction's
+    /// own may add or remove duplicates.
     pub(super) async fn validate_unique(&self, index: &Arc<Relation>) -> Result<()> {
         let Some(of) = index
             .index

@@ -1,7 +1,8 @@
 //! Staging and cleanup of the storage that transactional DDL needs before its commit.
 //!
-//! A new relation is built at once, but staged: it runs and has no name. A table gets the storage for new columns only when rows or jobs need it, as
-//! reserved columns. Neither is visible, so a crash at any point leaves the catalog as it was.
+//! A new relation is built at once, but staged: it runs and has no name. A table gets the storage
+//! for new columns only when rows or jobs need it, as reserved columns. Neither is visible, so a
+//! crash at any point leaves the catalog as it was.
 
 use super::{DdlRun, connector_columns};
 use crate::frontend::Frontend;
@@ -30,7 +31,8 @@ const DISCARD_WAIT: Duration = Duration::from_secs(5);
 pub(super) const RETRY: Duration = Duration::from_secs(2);
 pub(super) const RETRIES: usize = 100;
 
-/// Makes the commit fail if somebody else alters a relation before it, or, with `readers`, creates something that reads it.
+/// Makes the commit fail if somebody else alters a relation before it, or, with `readers`, creates
+/// something that reads it.
 fn expect(session: &Session, id: ObjectId, readers: bool) -> Result<()> {
     let catalog = session.catalog();
     let Some(relation) =
@@ -125,7 +127,8 @@ pub(super) async fn reserve_columns(
     if has_room { Ok(()) } else { prepare_job(session, table, cancel).await }
 }
 
-/// Restarts a table's job with the storage and the plan that the transaction needs before its commit.
+/// Restarts a table's job with the storage and the plan that the transaction needs before its
+/// commit.
 pub(super) async fn prepare_job(
     session: &Session,
     table: ObjectId,
@@ -218,7 +221,8 @@ pub(crate) async fn prepare_commit(session: &mut Session, cancel: &CancelToken) 
     session.view.check()
 }
 
-/// Gives the columns that a commit adds with an initial default their [`ColumnDef::added_ms`], in each change that lists them.
+/// Gives the columns that a commit adds with an initial default their [`ColumnDef::added_ms`], in
+/// each change that lists them.
 pub(crate) fn stamp_added_columns(committed: &Catalog, changes: &mut [CatalogChange]) {
     let now = clock::unix_millis();
     for change in changes {
@@ -299,7 +303,8 @@ pub(crate) fn swapped_jobs(committed: &Catalog, changes: &[CatalogChange]) -> BT
     changes.iter().flat_map(relations).map(JobId::from).filter(is_running).collect()
 }
 
-/// After DDL: discards what a transaction has left staged, and releases what the dropped relations held outside the catalog. Returns warnings.
+/// After DDL: discards what a transaction has left staged, and releases what the dropped relations
+/// held outside the catalog. Returns warnings.
 pub(crate) async fn clean_up(
     frontend: &Frontend,
     before: &Catalog,

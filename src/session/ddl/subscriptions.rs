@@ -29,7 +29,8 @@ pub(super) fn check_unused(catalog: &Catalog, new: &Relation, spec: &ConnectorSp
     }
 }
 
-/// Ends those of the tables that were dropped since `before`. An unreachable broker only causes a warning.
+/// Ends those of the tables that were dropped since `before`. An unreachable broker only causes a
+/// warning.
 pub(super) async fn release(frontend: &Frontend, before: &Catalog) -> Vec<Notice> {
     let now = frontend.catalog();
     let mut notices = Vec::new();

@@ -125,7 +125,8 @@ pub(super) struct DesiredObject<'a> {
 }
 
 impl DesiredObject<'_> {
-    /// The object of the same kind and name that the session sees. Only its owner may compare it, since that tells of credentials.
+    /// The object of the same kind and name that the session sees. Only its owner may compare it,
+    /// since that tells of credentials.
     pub fn existing(&self, session: &Session) -> Result<Option<ObjectDefinition>> {
         let catalog = session.catalog();
         let reader = DefinitionReader { catalog: &catalog, database: session.database() };

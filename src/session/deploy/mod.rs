@@ -1,7 +1,8 @@
 //! SHOW DEFINITIONS and APPLY.
 //!
-//! APPLY makes three passes in one transaction. `desired` runs the files as if their objects did not exist, and builds nothing. `reconcile`
-//! then brings each object to the definition that this gave: first as a dry run, so that what can be refused is refused before anything is built.
+//! APPLY makes three passes in one transaction. `desired` runs the files as if their objects did
+//! not exist, and builds nothing. `reconcile` then brings each object to the definition that this
+//! gave: first as a dry run, so that what can be refused is refused before anything is built.
 
 mod desired;
 mod reconcile;

@@ -327,7 +327,8 @@ impl<'a> Reconciliation<'a> {
         Ok(())
     }
 
-    /// The user's relations that the files lack, in the schemas that they use. Dependents come first.
+    /// The user's relations that the files lack, in the schemas that they use. Dependents come
+    /// first.
     fn unwanted(
         &self,
         statements: &[ScopedStatement],

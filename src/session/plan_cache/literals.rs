@@ -6,7 +6,8 @@ use eddyline_expr::assignment::assign;
 use eddyline_types::sql_types::{NUMERIC, UUID};
 use std::sync::Arc;
 
-/// After these a literal is an operand, and not a position, a type modifier or part of a typed constant.
+/// After these a literal is an operand, and not a position, a type modifier or part of a typed
+/// constant.
 const BEFORE_OPERAND: [&str; 18] = [
     "=", "<", ">", "<=", ">=", "<>", "!=", "+", "-", "*", "%", "||", "between", "and", "limit",
     "offset", "like", "ilike",
@@ -177,8 +178,7 @@ mod tests {
 
     #[test]
     fn only_operands_are_found() {
-        let sql =
-            "SELECT a::char(3), j->1, \"= 2\" FROM t1 /* = 3 */ WHERE é = 'it''s' AND b IN (4, '5'::uuid, 6.5) AND c = 'x'::mood -- = 7
+        let sql = "SELECT a::char(3), j->1, \"= 2\" FROM t1 /* = 3 */ WHERE é = 'it''s' AND b IN (4, '5'::uuid, 6.5) AND c = 'x'::mood -- = 7
             AND d > date '2020-01-01' AND e IN (SELECT 8, 9 ORDER BY 1, 2) ORDER BY 1 LIMIT 10";
         assert_eq!(found(sql).unwrap(), ["'it''s'", "4", "'5'", "6.5", "10"]);
         for unclear in [

@@ -1,7 +1,8 @@
 //! A session's plans for the small statements that its client repeats without preparing them.
 //!
-//! Statements have the same shape if they differ only in literals. The second statement of a shape is planned with parameters for the literals that
-//! have changed. That plan is kept if it has the same result type and access paths as the statement's own.
+//! Statements have the same shape if they differ only in literals. The second statement of a shape
+//! is planned with parameters for the literals that have changed. That plan is kept if it has the
+//! same result type and access paths as the statement's own.
 
 mod literals;
 pub(crate) mod shape;
@@ -67,7 +68,8 @@ fn mentions_now(sql: &str) -> bool {
 }
 
 impl Session {
-    /// The plan and the parameters for a statement of the simple protocol, if the cache has them. [`Session::execute_text`] runs it.
+    /// The plan and the parameters for a statement of the simple protocol, if the cache has them.
+    /// [`Session::execute_text`] runs it.
     pub fn cached_query(&mut self, sql: &str) -> Option<(Arc<PreparedStatement>, Vec<ArrayRef>)> {
         let (shape, literals) = literals::split(Some(sql).filter(|sql| is_candidate(sql))?)?;
         self.cached(sql, (shape, Vec::new()), &literals)

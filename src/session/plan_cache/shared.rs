@@ -21,7 +21,8 @@ impl Session {
             .then(|| [sql, self.database(), self.login(), self.user()].map(str::to_owned))
     }
 
-    /// What another session of this user has prepared from the same text, with the same catalog and settings.
+    /// What another session of this user has prepared from the same text, with the same catalog and
+    /// settings.
     pub fn shared_statement(&self, sql: &str) -> Option<Arc<PreparedStatement>> {
         let key = self.shared_key(sql)?;
         let (minute, plan) = self.frontend.shared_plans().0.lock().get(&key)?.clone();

@@ -217,7 +217,8 @@ async fn import(
     ddl::run(session, &DdlStatement::new("IMPORT FOREIGN SCHEMA", steps), &[], cancel).await
 }
 
-/// A new source with the names of its slot and publication; `None`: the statement creates something else.
+/// A new source with the names of its slot and publication; `None`: the statement creates something
+/// else.
 pub(crate) fn with_generated_names(
     catalog: &Catalog,
     create: &CreateRelation,
@@ -245,7 +246,8 @@ pub(crate) fn with_generated_names(
     Ok(Some(create))
 }
 
-/// Cleans up the source databases for relations dropped since `before`. An unreachable server only causes a warning.
+/// Cleans up the source databases for relations dropped since `before`. An unreachable server only
+/// causes a warning.
 pub(crate) async fn release(frontend: &Frontend, before: &Catalog) -> Vec<Notice> {
     let (now, cancel, mut notices) = (frontend.catalog(), CancelToken::default(), Vec::new());
     for gone in
@@ -267,7 +269,8 @@ pub(crate) async fn release(frontend: &Frontend, before: &Catalog) -> Vec<Notice
             let left = match spec_of(gone).options.get("slot.name") {
                 Some(slot) => {
                     format!(
-                        "replication slot \"{slot}\" may remain and retain WAL: run SELECT pg_drop_replication_slot('{slot}') there"
+                        "replication slot \"{slot}\" may remain and retain WAL: run SELECT \
+                         pg_drop_replication_slot('{slot}') there"
                     )
                 }
                 None => format!("table \"{}\" may remain in the publication", gone.name),
@@ -376,7 +379,8 @@ fn current(session: &Session, table: &Relation) -> Result<Arc<Relation>> {
         .ok_or_else(|| Error::user(SqlState::UNDEFINED_TABLE, "the table was dropped concurrently"))
 }
 
-/// Gives new sources and small snapshots the time to finish, so that the next statement finds their rows.
+/// Gives new sources and small snapshots the time to finish, so that the next statement finds their
+/// rows.
 pub(crate) async fn wait_briefly(
     session: &mut Session,
     relations: &[ObjectId],
@@ -392,13 +396,18 @@ pub(crate) async fn wait_briefly(
         notices.extend(loop {
             let splits = session.frontend.cluster_stats().await.sources();
             match is_starting(&session.frontend.catalog(), &splits, relation) {
-                Ok(true) if clock::now() < until && cancel.check().is_ok() => clock::sleep(POLL_INTERVAL).await,
+                Ok(true) if clock::now() < until && cancel.check().is_ok() => {
+                    clock::sleep(POLL_INTERVAL).await
+                }
                 Ok(true) if relation.is_cdc() => {
-                    break Some(Notice::notice("the source starts when the transactions at its server have ended"));
+                    break Some(Notice::notice(
+                        "the source starts when the transactions at its server have ended",
+                    ));
                 }
                 Ok(true) => {
                     break Some(Notice::notice(format!(
-                        "the snapshot of \"{}\" continues in the background; see eddy_catalog.cdc_tables, or WAIT",
+                        "the snapshot of \"{}\" continues in the background; see \
+                         eddy_catalog.cdc_tables, or WAIT",
                         relation.name
                     )));
                 }
@@ -577,7 +586,8 @@ async fn verify(
         None => Notice::warning(
             "01000",
             format!(
-                "the table does not follow its source; compared it with the {} rows that the source has now",
+                "the table does not follow its source; compared it with the {} rows that the \
+                 source has now",
                 found.rows
             ),
         ),

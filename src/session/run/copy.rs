@@ -88,7 +88,8 @@ pub(crate) async fn insert_rows(
         .at(Some(epoch).filter(|e| *e != Epoch::default())))
 }
 
-/// The rows of a COPY as they arrive: at least one batch, with a column for each of `CopyIn::columns`.
+/// The rows of a COPY as they arrive: at least one batch, with a column for each of
+/// `CopyIn::columns`.
 pub type CopyRows = BoxStream<'static, Result<RecordBatch>>;
 
 /// Gathers the rows of a COPY into parts.
@@ -204,7 +205,8 @@ impl Retryable for RowInsert<'_> {
             Some((copy, bound_in)) if Arc::ptr_eq(&bound_in, &catalog) => copy,
             _ => bind_copy(self.session, &self.statement)?,
         };
-        // Without a column list, the rows are for the columns that the table had when they were requested.
+        // Without a column list, the rows are for the columns that the table had when they were
+        // requested.
         let copy = match catalog
             .relations
             .get(&copy.relation)

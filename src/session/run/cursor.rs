@@ -22,7 +22,8 @@ const MAX_SCROLL_BYTES: usize = 256 << 20;
 /// An open cursor: a query at one read point, a position and buffered rows.
 pub struct QueryCursor {
     schema: SchemaRef,
-    /// Never locked: the mutex only makes the session shareable between threads, which a stream alone is not.
+    /// Never locked: the mutex only makes the session shareable between threads, which a stream
+    /// alone is not.
     rows: Mutex<Fuse<RowStream>>,
     options: CursorOptions,
     /// Buffered rows: all with SCROLL, otherwise those from the current position on.

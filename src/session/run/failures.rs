@@ -1,5 +1,5 @@
-//! A statement can fail with the reason of a job's failure, which may quote that job's input rows. Such a reason is withheld from a user
-//! who could not read it in `eddy_catalog.jobs`.
+//! A statement can fail with the reason of a job's failure, which may quote that job's input rows.
+//! Such a reason is withheld from a user who could not read it in `eddy_catalog.jobs`.
 
 use crate::outcome::StatementOutcome;
 use crate::session::Session;
@@ -23,7 +23,8 @@ pub(crate) fn of_statement(session: &Session, bound: &BoundStatement, error: Err
             (catalog.relations.keys().copied().collect(), rebuilds)
         }
     };
-    // A job that fails during its backfill ends the statement with its own error: an internal one, or an exceeded limit.
+    // A job that fails during its backfill ends the statement with its own error: an internal one,
+    // or an exceeded limit.
     let is_from_operator =
         builds && ["XX", "53", "54"].iter().any(|class| error.sqlstate().0.starts_with(class));
     if is_from_operator && !session.frontend.may_see_failures(session.user(), &relations) {
@@ -33,7 +34,8 @@ pub(crate) fn of_statement(session: &Session, bound: &BoundStatement, error: Err
     of_jobs(session, &relations, error)
 }
 
-/// The result of VERIFY MATERIALIZED VIEW. An error can quote a row of the view's inputs, which its user may not be allowed to read.
+/// The result of VERIFY MATERIALIZED VIEW. An error can quote a row of the view's inputs, which its
+/// user may not be allowed to read.
 pub(crate) fn of_verification(
     session: &Session,
     bound: &BoundStatement,

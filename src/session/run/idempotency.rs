@@ -1,6 +1,7 @@
 //! Idempotent inserts. A request's key is stored in the same epoch as its rows.
 //!
-//! Each table has its own key table, so only those two share a domain. It is created on first use and dropped with its table.
+//! Each table has its own key table, so only those two share a domain. It is created on first use
+//! and dropped with its table.
 
 use crate::frontend::{ClientProtocol, DATABASE, Frontend, SessionOptions};
 use crate::run::copy;
@@ -191,7 +192,8 @@ fn sweep(frontend: &Frontend, keys: &Relation) {
     let (frontend, name) = (frontend.clone(), keys.name.clone());
     spawn::task("old keys of requests", async move {
         let sql = format!(
-            "DELETE FROM {SCHEMA}.{name} WHERE at < extract(epoch FROM now() - INTERVAL '{KEY_RETENTION}') * 1000"
+            "DELETE FROM {SCHEMA}.{name} WHERE at < extract(epoch FROM now() - INTERVAL \
+             '{KEY_RETENTION}') * 1000"
         );
         if let Err(error) = as_root(&frontend, &sql).await {
             tracing::warn!(%error, table = name, "could not delete expired idempotency keys; retrying in an hour");

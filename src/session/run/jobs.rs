@@ -35,7 +35,8 @@ pub(crate) fn background_notice(job: ObjectId) -> Notice {
     ))
 }
 
-/// Fails for background jobs of the user's that no WAIT has reported, or that have failed during this one.
+/// Fails for background jobs of the user's that no WAIT has reported, or that have failed during
+/// this one.
 async fn report_failures(session: &Session, before: &Catalog) -> Result<()> {
     let catalog = session.frontend.catalog();
     let roles = catalog.roles_of(session.user());
@@ -131,7 +132,8 @@ pub(crate) async fn first_rows(session: &Session, id: ObjectId) {
     let _ = clock::timeout(FIRST_ROWS_TIMEOUT, shown).await;
 }
 
-/// Waits a little until a new job's reader has a position, so that it gets the messages that are published after its CREATE.
+/// Waits a little until a new job's reader has a position, so that it gets the messages that are
+/// published after its CREATE.
 pub(crate) async fn first_offsets(session: &Session, id: ObjectId) {
     let started = async {
         while !session
@@ -172,7 +174,8 @@ pub(crate) async fn wait(session: &mut Session, cancel: &CancelToken) -> Result<
     report_failures(session, &before).await?;
     loop {
         match wait_for_snapshots(session, cancel).await {
-            // A recovery has interrupted the checkpoint. No job has failed, but a snapshot may have to be resumed.
+            // A recovery has interrupted the checkpoint. No job has failed, but a snapshot may have
+            // to be resumed.
             Err(error) if error.sqlstate() == SqlState::SERIALIZATION_FAILURE => cancel.check()?,
             done => return done,
         }

@@ -48,7 +48,8 @@ pub(crate) async fn epoch_of(
     query::pin(session, &[relation.id], cancel).await?.epoch(relation.id).map(Some)
 }
 
-/// `key` has one array per column of `relation.key`; NULL matches nothing. Returns `None` if the storage key differs.
+/// `key` has one array per column of `relation.key`; NULL matches nothing. Returns `None` if the
+/// storage key differs.
 pub(crate) async fn lookup(
     session: &mut Session,
     relation: &Relation,

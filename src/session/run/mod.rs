@@ -1,8 +1,9 @@
 //! Executes bound statements, with one module per kind.
 //!
-//! `query` (SELECT), `admin` (commands without a plan), `jobs` (background DDL), `recover`, `failures` (redaction of job errors), `cdc`, `copy`, `settings` (SET, SHOW, EXPLAIN),
-//! `control` (transaction control), `named_statements` (PREPARE, EXECUTE), `cursor`, `subscribe`, `lookup` (reads by key),
-//! `idempotency` (retried inserts), `store` (VERIFY STORE, VACUUM FULL).
+//! `query` (SELECT), `admin` (commands without a plan), `jobs` (background DDL), `recover`,
+//! `failures` (redaction of job errors), `cdc`, `copy`, `settings` (SET, SHOW, EXPLAIN), `control`
+//! (transaction control), `named_statements` (PREPARE, EXECUTE), `cursor`, `subscribe`, `lookup`
+//! (reads by key), `idempotency` (retried inserts), `store` (VERIFY STORE, VACUUM FULL).
 //! Writes are in `crate::write`, DDL is in `crate::ddl`.
 
 pub(crate) mod admin;
@@ -52,7 +53,8 @@ pub(crate) async fn run(
     let catalog = session.view.stored();
     let bound = match prepared.current_plan(session) {
         Ok(bound) => bound,
-        // COMMIT and ROLLBACK must work in a failed block; binding them needs nothing that could have failed.
+        // COMMIT and ROLLBACK must work in a failed block; binding them needs nothing that could
+        // have failed.
         Err(e) => return Err(session.transaction.check_alive().err().unwrap_or(e)),
     };
     if !matches!(&*bound, BoundStatement::Transaction(statement) if control::ends_failure(statement))
@@ -144,7 +146,8 @@ impl Retryable for StatementRun<'_> {
     }
 }
 
-/// Whether a statement cannot be part of an implicit transaction, which is then committed before it: it acts on, or waits for, what is committed.
+/// Whether a statement cannot be part of an implicit transaction, which is then committed before
+/// it: it acts on, or waits for, what is committed.
 fn runs_alone(session: &Session, bound: &BoundStatement) -> bool {
     match bound {
         BoundStatement::CreateRelation(create) => ddl::create::is_in_background(session, create),
@@ -254,8 +257,10 @@ pub(crate) fn dispatch<'a>(
             {
                 let done = settings::set(session, name, value.as_deref(), false)?;
                 Box::pin(commit::end_block(session, cancel)).await?;
-                Ok(done
-                    .with_notices([Notice::notice("the transaction block has ended: each statement commits by itself, as in RisingWave")]))
+                Ok(done.with_notices([Notice::notice(
+                    "the transaction block has ended: each statement commits by itself, as in \
+                     RisingWave",
+                )]))
             }
             BoundStatement::SetVariable { name, value, local } => {
                 settings::set(session, name, value.as_deref(), *local)

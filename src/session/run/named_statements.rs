@@ -107,7 +107,8 @@ pub(crate) fn deallocate(session: &mut Session, name: Option<&str>) -> Result<St
     )))
 }
 
-/// Statements that the protocol has prepared on its own: EXECUTE and DEALLOCATE know them too, as in Postgres.
+/// Statements that the protocol has prepared on its own: EXECUTE and DEALLOCATE know them too, as
+/// in Postgres.
 #[derive(Default)]
 pub(crate) struct WireStatements {
     known: BTreeMap<String, Arc<PreparedStatement>>,

@@ -147,7 +147,8 @@ pub(crate) fn stale_warnings(point: &ReadPoint, reads: &[ObjectId]) -> Vec<Notic
         Some(Notice::warning(
             "01000",
             format!(
-                "{kind} \"{name}\" is quarantined; its rows are as of {time} (see eddy_catalog.jobs)"
+                "{kind} \"{name}\" is quarantined; its rows are as of {time} (see \
+                 eddy_catalog.jobs)"
             ),
         ))
     };
@@ -205,7 +206,8 @@ pub(crate) fn freshness(session: &Session) -> ReadFreshness {
     if committed { ReadFreshness::Committed } else { ReadFreshness::Latest }
 }
 
-/// Pins a read point. Fails if earlier reads were rolled back. Views in `reads` are already expanded.
+/// Pins a read point. Fails if earlier reads were rolled back. Views in `reads` are already
+/// expanded.
 pub(crate) async fn pin(
     session: &mut Session,
     reads: &[ObjectId],
@@ -246,7 +248,8 @@ async fn pin_at(
         cancel.race(Box::pin(crate::health::check_staleness(session, reads, limit))).await?;
     }
     if session.transaction.is_implicit() && reads_changed_view(session, reads) {
-        // An implicit transaction must see its own writes in materialized views, which are updated only by a commit.
+        // An implicit transaction must see its own writes in materialized views, which are updated
+        // only by a commit.
         commit::commit_so_far(session, cancel).await?;
     }
     session.transaction.note_query();
@@ -304,7 +307,8 @@ async fn pin_at(
     Ok(point.with_changes(session.transaction.changes().clone()))
 }
 
-/// Pins a point that has the rows of every commit in its catalog. Meta publishes a catalog just before the store installs its version.
+/// Pins a point that has the rows of every commit in its catalog. Meta publishes a catalog just
+/// before the store installs its version.
 pub(crate) async fn pin_installed(
     frontend: &crate::Frontend,
     pin: impl Fn() -> Result<ReadPoint>,
@@ -328,7 +332,8 @@ pub(crate) async fn pin_installed(
     }
 }
 
-/// Fails if a replaced relation is read beside a dependent that already has the rows of its successor.
+/// Fails if a replaced relation is read beside a dependent that already has the rows of its
+/// successor.
 fn check_not_replaced(point: &ReadPoint, reads: &[ObjectId]) -> Result<()> {
     let catalog = point.catalog();
     if let Some(old) = reads.iter().find_map(|id| catalog.replaced.get(id))
@@ -359,8 +364,15 @@ fn reads_changed_view(session: &Session, reads: &[ObjectId]) -> bool {
 
 /// The error (40001) for earlier reads that a recovery rolled back.
 fn rolled_back() -> Error {
-    Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, "results that this session has read were rolled back by a recovery")
-        .with_hint("Run the statement again; SET read_freshness = committed reads only what survives a recovery.")
+    Error::new(
+        ErrorKind::Conflict,
+        SqlState::SERIALIZATION_FAILURE,
+        "results that this session has read were rolled back by a recovery",
+    )
+    .with_hint(
+        "Run the statement again; SET read_freshness = committed reads only what survives a \
+         recovery.",
+    )
 }
 
 /// The relations and their transitive inputs.

@@ -1,4 +1,5 @@
-//! RECOVER restarts quarantined jobs. Those that missed no input resume; views that missed input are rebuilt.
+//! RECOVER restarts quarantined jobs. Those that missed no input resume; views that missed input
+//! are rebuilt.
 
 use crate::ddl::replace;
 use crate::session::Session;
@@ -23,7 +24,8 @@ pub(crate) async fn recover(session: &mut Session, cancel: &CancelToken) -> Resu
     first.map_or(Ok(()), Err)
 }
 
-/// The quarantined relations and their dependents, grouped by dependency graph, each after its inputs.
+/// The quarantined relations and their dependents, grouped by dependency graph, each after its
+/// inputs.
 pub(crate) fn left(catalog: &Catalog) -> Vec<Vec<ObjectId>> {
     let mut groups: Vec<BTreeSet<ObjectId>> = vec![];
     for job in
@@ -61,7 +63,8 @@ async fn rebuild_group(
         let (kind, name) = (other.kind.name(), &other.name);
         let (message, hint) = match other.kind {
             RelationKind::Sink => {
-                let hint = "Drop the sink, run RECOVER, and create it again with an empty target: a new sink does not send missed deletes.";
+                let hint = "Drop the sink, run RECOVER, and create it again with an empty target: \
+                            a new sink does not send missed deletes.";
                 (format!("sink \"{name}\" cannot resume because it has missed input"), hint)
             }
             RelationKind::Function => {

@@ -9,7 +9,8 @@ use eddyline_serving::CancelToken;
 use eddyline_sql::statement::SetRole;
 use eddyline_types::Result;
 
-/// Passwords are stored as SCRAM verifiers. Some clients, such as psql's `\password`, send a verifier directly.
+/// Passwords are stored as SCRAM verifiers. Some clients, such as psql's `\password`, send a
+/// verifier directly.
 pub(crate) async fn set(
     session: &mut Session,
     role: &SetRole,

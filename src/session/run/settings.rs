@@ -16,7 +16,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Session {
-    /// Applies a statement's `set_config` calls. Protocols call it once they have read the rows, and report its error as the statement's.
+    /// Applies a statement's `set_config` calls. Protocols call it once they have read the rows,
+    /// and report its error as the statement's.
     pub fn apply_setting_changes(&mut self) -> Result<()> {
         let changes = std::mem::take(&mut *self.setting_changes.lock());
         if changes.is_empty() {
@@ -25,7 +26,8 @@ impl Session {
         let before = self.variables.savepoint();
         let applied: Result<()> = changes.into_iter().try_for_each(|(name, value, local)| {
             let notices = set(self, &name, value.as_deref(), local)?.notices;
-            // Unlike on the wire, a local setting does not reach the request's next statement, which gets this warning.
+            // Unlike on the wire, a local setting does not reach the request's next statement,
+            // which gets this warning.
             if self.entry.options().protocol == crate::ClientProtocol::Http
                 && self.notices.is_empty()
             {
@@ -120,7 +122,8 @@ pub(crate) fn set(
     Ok(done)
 }
 
-/// dbt-risingwave's driver sends BEGIN, which RisingWave ignores, and nothing ever commits. Its first statement sets this variable.
+/// dbt-risingwave's driver sends BEGIN, which RisingWave ignores, and nothing ever commits. Its
+/// first statement sets this variable.
 pub(crate) fn opts_out_of_transactions(session: &Session, name: &str) -> bool {
     let is_first = session.transaction.status() == crate::TransactionStatus::Open
         && session.transaction.is_unused()

@@ -11,7 +11,8 @@ pub(crate) async fn verify(session: &Session, cancel: &CancelToken) -> Result<Co
     let store = session.frontend.serving().store().clone();
     let found = cancel.race(store.verify()).await?;
     let summary = format!(
-        "verified {} objects of {} bytes with {} rows; {} other objects are not committed or wait to be deleted",
+        "verified {} objects of {} bytes with {} rows; {} other objects are not committed or wait \
+         to be deleted",
         found.files, found.bytes, found.rows, found.unnamed
     );
     let table = |p: &eddyline_store::verify::CorruptObject| {

@@ -24,7 +24,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The least time that a FETCH has for changes that are already committed: with a short timeout it would report none while there is a backlog.
+/// The least time that a FETCH has for changes that are already committed: with a short timeout it
+/// would report none while there is a backlog.
 const BACKLOG_WAIT: Duration = Duration::from_secs(2);
 
 /// How changes become rows.
@@ -319,7 +320,8 @@ impl FeedCursor {
         Ok(())
     }
 
-    /// Buffers up to `most` rows: those already committed, or the first to arrive within `wait`. Cancel-safe.
+    /// Buffers up to `most` rows: those already committed, or the first to arrive within `wait`.
+    /// Cancel-safe.
     async fn fill(
         &mut self,
         most: usize,

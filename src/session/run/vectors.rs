@@ -1,4 +1,5 @@
-//! What a query needs for models and vectors: the results of its model calls, and the settings of an index search.
+//! What a query needs for models and vectors: the results of its model calls, and the settings of
+//! an index search.
 
 use crate::session::Session;
 use arrow::array::{Array, ArrayRef, AsArray, new_null_array};

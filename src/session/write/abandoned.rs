@@ -1,4 +1,5 @@
-//! A commit that was cancelled, timed out or lost its client may still take effect. Its locks are held in the background until it has ended.
+//! A commit that was cancelled, timed out or lost its client may still take effect. Its locks are
+//! held in the background until it has ended.
 
 use crate::frontend::Frontend;
 use crate::session::Session;
@@ -61,7 +62,8 @@ impl AbandonedCommit {
         });
     }
 
-    /// The commit may have no receipt, so a request that follows it shows when it is visible or rolled back.
+    /// The commit may have no receipt, so a request that follows it shows when it is visible or
+    /// rolled back.
     async fn wait(self, frontend: &Frontend) -> Result<()> {
         let coordinator = frontend.coordinator();
         match self {

@@ -36,7 +36,8 @@ impl ForeignKeyAction {
                 .sum::<usize>()
     }
 
-    /// Takes over the same action of a later part of the statement, so that no row follows its parent twice.
+    /// Takes over the same action of a later part of the statement, so that no row follows its
+    /// parent twice.
     pub fn absorb(&mut self, later: &ForeignKeyAction) -> Result<bool> {
         let identity = |action: &Self| {
             (
@@ -56,7 +57,8 @@ impl ForeignKeyAction {
         Ok(true)
     }
 
-    /// The size of the parts in which the referencing rows are changed. Rows that get new primary keys are checked together.
+    /// The size of the parts in which the referencing rows are changed. Rows that get new primary
+    /// keys are checked together.
     pub fn part_bytes(&self, session: &Session) -> usize {
         let is_delete = self.kind == ReferentialAction::Cascade && self.successors.is_none();
         let keeps_keys = is_delete
@@ -87,7 +89,8 @@ impl ForeignKeyAction {
         locks::rows(session, &mut held, child.id, (!found.has_more()).then_some(&keys), cancel)
             .await?;
         session.transaction.keep(held);
-        // No row can have come to reference the values, but their other columns and the table's definition may have changed.
+        // No row can have come to reference the values, but their other columns and the table's
+        // definition may have changed.
         let point = query::latest(session, &[child.id])?;
         let keys =
             || point.catalog().referencing(reference.parent.id).filter(|(of, _)| of.id == child.id);

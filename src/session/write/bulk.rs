@@ -1,4 +1,5 @@
-//! Statements with more rows than fit in memory. Each part is checked and goes to the transaction's temporary files (decision 0039).
+//! Statements with more rows than fit in memory. Each part is checked and goes to the transaction's
+//! temporary files (decision 0039).
 
 use super::constraints::{self, ConstraintEnforcer};
 use super::{locks, statement};
@@ -23,7 +24,8 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use std::sync::Arc;
 
-/// The size from which a statement's rows come in parts; `None` while a node of an earlier release could not commit them.
+/// The size from which a statement's rows come in parts; `None` while a node of an earlier release
+/// could not commit them.
 pub(crate) fn part_bytes(session: &Session) -> Option<usize> {
     (session.frontend.catalog().codec >= ONLINE_CHANGES)
         .then(|| session.frontend.serving().store().spill_bytes())
@@ -70,7 +72,8 @@ pub(crate) struct BulkOutcome {
 }
 
 impl<'a> BulkWrite<'a> {
-    /// Locks the table's rows. A load that reads none of them keeps only DDL out until its last row, so that other writers go on.
+    /// Locks the table's rows. A load that reads none of them keeps only DDL out until its last
+    /// row, so that other writers go on.
     pub async fn begin(
         session: &mut Session,
         table: &Relation,

@@ -186,7 +186,8 @@ impl PendingChecks {
     }
 }
 
-/// As in PostgreSQL, a violation shows the values of a table's row only to a user with SELECT on that table.
+/// As in PostgreSQL, a violation shows the values of a table's row only to a user with SELECT on
+/// that table.
 pub(super) fn without_values(session: &Session, table: ObjectId, error: Error) -> Error {
     if !error.sqlstate().0.starts_with("23")
         || session.view.stored().has_privilege(

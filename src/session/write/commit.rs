@@ -53,7 +53,8 @@ pub(crate) async fn end_autocommit<T>(
     Ok((value, ended.epoch))
 }
 
-/// Ends the block, if one is open: commits it unless it has failed. After an error it is rolled back, or its outcome is unknown.
+/// Ends the block, if one is open: commits it unless it has failed. After an error it is rolled
+/// back, or its outcome is unknown.
 pub(crate) async fn end_block(
     session: &mut Session,
     cancel: &CancelToken,
@@ -128,7 +129,8 @@ async fn prepare(session: &mut Session, cancel: &CancelToken) -> Result<()> {
     if session.transaction.changes().is_empty() {
         return Ok(());
     }
-    // What is written may depend on what was read, so it must not survive a crash without it. A table's own epochs are committed in order.
+    // What is written may depend on what was read, so it must not survive a crash without it. A
+    // table's own epochs are committed in order.
     for table in session
         .transaction
         .read_early
@@ -208,7 +210,8 @@ async fn commit(
         .collect();
     let staged_epoch = futures::future::try_join_all(staged).await?.into_iter().flatten().max();
     if matches!(locks, Some(LockGuard::Remote(..))) {
-        // A write proves that the locks are still held, and keeps them until every frontend that gets them sees the commit.
+        // A write proves that the locks are still held, and keeps them until every frontend that
+        // gets them sees the commit.
         let committed = session.frontend.catalog();
         let is_due = |table: &&ObjectId| {
             !created.contains(table)

@@ -1,4 +1,5 @@
-//! MERGE and data-modifying WITH queries. Tables whose rows may be updated or deleted are locked whole, so no step is ever computed twice.
+//! MERGE and data-modifying WITH queries. Tables whose rows may be updated or deleted are locked
+//! whole, so no step is ever computed twice.
 
 use super::{commit, constraints, locks, statement};
 use crate::budget::MemoryCharge;

@@ -1,7 +1,8 @@
 //! Enforces CHECK, UNIQUE and foreign keys.
 //!
-//! A write locks the key values that it adds or removes: exclusively in a unique key, in shared mode where it references one. It is then collected,
-//! and checked against the newest rows together with the transaction's own. So a check stays true until the commit is visible.
+//! A write locks the key values that it adds or removes: exclusively in a unique key, in shared
+//! mode where it references one. It is then collected, and checked against the newest rows together
+//! with the transaction's own. So a check stays true until the commit is visible.
 
 use super::actions::ForeignKeyAction;
 use super::checks::{ConstraintCheck, ConstraintCheckKind, PendingChecks, without_values};
@@ -284,7 +285,8 @@ impl<'a> ConstraintEnforcer<'a> {
         self.checks.limit_memory(session.frontend.serving().store()).await
     }
 
-    /// After a part is collected: runs the actions of deletes if they are many. Those of updates wait for the statement's end.
+    /// After a part is collected: runs the actions of deletes if they are many. Those of updates
+    /// wait for the statement's end.
     pub async fn end_part(&mut self, session: &mut Session) -> Result<()> {
         let bytes = |actions: &VecDeque<ForeignKeyAction>| {
             actions.iter().map(ForeignKeyAction::memory_bytes).sum::<usize>()
@@ -357,7 +359,8 @@ impl<'a> ConstraintEnforcer<'a> {
         session.transaction.deferred.pending.limit_memory(session.frontend.serving().store()).await
     }
 
-    /// Checks single rows, locks values, and notes what is to be done once the changes are collected.
+    /// Checks single rows, locks values, and notes what is to be done once the changes are
+    /// collected.
     async fn prepare(
         &mut self,
         session: &Session,
@@ -367,7 +370,8 @@ impl<'a> ConstraintEnforcer<'a> {
         held: &mut eddyline_serving::LockGuard,
     ) -> Result<()> {
         let point = query::latest(session, &[table.id])?;
-        // Under a table lock, the rows that inserts replace matter only if a referenced value may go with them.
+        // Under a table lock, the rows that inserts replace matter only if a referenced value may
+        // go with them.
         let finds_replaced = self.held.is_none()
             || catalog.referencing(table.id).any(|(_, key)| key.parent_columns != table.key);
         let rows = self.cancel.race(RowImages::of(&point, table, changes, finds_replaced)).await?;

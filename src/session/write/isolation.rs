@@ -1,7 +1,9 @@
 //! REPEATABLE READ and SERIALIZABLE.
 //!
-//! Both read one durable snapshot, and fail when they write a row that has changed since. SERIALIZABLE also compares at its commit what it has read with
-//! what it would read now. It holds a lock from then until its rows are visible, so the commits of such transactions are their serial order.
+//! Both read one durable snapshot, and fail when they write a row that has changed since.
+//! SERIALIZABLE also compares at its commit what it has read with what it would read now. It holds
+//! a lock from then until its rows are visible, so the commits of such transactions are their
+//! serial order.
 
 use super::locks;
 use super::request::settle_asynchronous;
@@ -159,7 +161,8 @@ pub(crate) async fn check_unchanged(
     }
 }
 
-/// Refuses FOR KEY SHARE on rows that have lost their primary key or a unique key since the snapshot.
+/// Refuses FOR KEY SHARE on rows that have lost their primary key or a unique key since the
+/// snapshot.
 pub(crate) async fn check_keys_unchanged(
     before: &ReadPoint,
     now: &ReadPoint,

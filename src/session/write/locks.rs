@@ -40,7 +40,8 @@ pub(crate) async fn wait(
     }
 }
 
-/// Acquires a lock within `lock_timeout`. Returns whether it waited. Fails if the statement must be bound again.
+/// Acquires a lock within `lock_timeout`. Returns whether it waited. Fails if the statement must be
+/// bound again.
 pub(crate) async fn take(
     session: &Session,
     locks: &mut LockGuard,
@@ -78,10 +79,12 @@ pub(crate) fn depend_on(session: &mut Session, relations: &[ObjectId]) {
     }
 }
 
-/// After so many waits for single locks, a statement takes them in order and keeps them, so that it cannot starve.
+/// After so many waits for single locks, a statement takes them in order and keeps them, so that it
+/// cannot starve.
 pub(crate) const SINGLE_WAITS: usize = 8;
 
-/// Waits for one lock of a target that another session holds. Taking the others meanwhile could deadlock with that session.
+/// Waits for one lock of a target that another session holds. Taking the others meanwhile could
+/// deadlock with that session.
 pub(crate) async fn take_contended(
     session: &Session,
     table: ObjectId,
@@ -109,7 +112,8 @@ pub(crate) async fn take_contended(
     take(session, &mut held, table, of(&names), cancel).await.map(|_| held)
 }
 
-/// Locks rows by their table keys; `None`: all. Even without any, the session then counts as a writer of the table.
+/// Locks rows by their table keys; `None`: all. Even without any, the session then counts as a
+/// writer of the table.
 pub(crate) async fn rows(
     session: &Session,
     locks: &mut LockGuard,
@@ -120,7 +124,8 @@ pub(crate) async fn rows(
     take(session, locks, table, LockTarget::Rows(keys), cancel).await
 }
 
-/// Locks key values, whether or not a row has them. Many values escalate to a lock on the whole key.
+/// Locks key values, whether or not a row has them. Many values escalate to a lock on the whole
+/// key.
 pub(crate) async fn values(
     session: &Session,
     locks: &mut LockGuard,
@@ -153,7 +158,8 @@ fn reference_lock(spec: &KeySpec, value: &[u8]) -> Vec<u8> {
     [&b"reference "[..], &spec.id, value].concat()
 }
 
-/// Waits for FOR UPDATE on the referenced rows. It must precede [`values`], whose escalation covers larger sets.
+/// Waits for FOR UPDATE on the referenced rows. It must precede [`values`], whose escalation covers
+/// larger sets.
 pub(crate) async fn new_references(
     session: &Session,
     locks: &mut LockGuard,
@@ -345,7 +351,8 @@ impl SelectedLocks {
         targets
     }
 
-    /// Takes all or none. It holds none while it waits: a writer may take the row and the value in either order.
+    /// Takes all or none. It holds none while it waits: a writer may take the row and the value in
+    /// either order.
     async fn acquire(
         &self,
         session: &Session,

@@ -1,10 +1,12 @@
-//! Writes: every row that a session changes passes here, whether a statement, COPY, REST or a sink brings it.
+//! Writes: every row that a session changes passes here, whether a statement, COPY, REST or a sink
+//! brings it.
 //!
-//! Reading order: [`statement`] (INSERT, UPDATE, DELETE: compute, lock, check, hand over), [`compound`] (MERGE and data-modifying WITH),
-//! [`bulk`] (statements that are larger than memory), [`locks`], [`constraints`] with `checks` and `actions`,
-//! [`isolation`] (snapshots, and what they forbid), [`commit`] (the end of a transaction), [`request`] (its way to the
-//! tables and meta), [`retry`], `abandoned`.
-//! The rows themselves are computed and compared by `eddyline_serving::write`.
+//! Reading order: [`statement`] (INSERT, UPDATE, DELETE: compute, lock, check, hand over),
+//! [`compound`] (MERGE and data-modifying WITH), [`bulk`] (statements that are larger than memory),
+//! [`locks`], [`constraints`] with `checks` and `actions`, [`isolation`] (snapshots, and what they
+//! forbid), [`commit`] (the end of a transaction), [`request`] (its way to the tables and meta),
+//! [`retry`], `abandoned`. The rows themselves are computed and compared by
+//! `eddyline_serving::write`.
 
 mod abandoned;
 mod actions;

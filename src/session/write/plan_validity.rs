@@ -50,7 +50,8 @@ impl PlanDependencies {
             || unique(&self.catalog) != unique(now)
     }
 
-    /// A plan does not name what was inlined into it. So this finds any whose stored inputs the plan reads.
+    /// A plan does not name what was inlined into it. So this finds any whose stored inputs the
+    /// plan reads.
     fn changed_view_or_function(&self, now: &Catalog) -> Option<&Arc<Relation>> {
         let then = &self.catalog.relations;
         let may_be_read = |id: &ObjectId| {

@@ -1,4 +1,5 @@
-//! The one way to commit: rows go to their tables' shards in one epoch, and catalog changes to meta in the same Raft command.
+//! The one way to commit: rows go to their tables' shards in one epoch, and catalog changes to meta
+//! in the same Raft command.
 
 use super::abandoned::AbandonedCommit;
 use super::commit::fail_point;
@@ -47,7 +48,8 @@ impl CommitLevel {
 #[derive(Default)]
 pub(crate) struct CommitRequest {
     pub rows: ChangesByTable,
-    /// The changes of those tables in `rows` that have too many for memory. They follow in parts, behind a gate.
+    /// The changes of those tables in `rows` that have too many for memory. They follow in parts,
+    /// behind a gate.
     pub spilled: BTreeMap<ObjectId, SpilledChanges>,
     /// A commit that has any is always durable.
     pub catalog_changes: Vec<CatalogChange>,
@@ -69,12 +71,14 @@ impl CommitRequest {
         self.rows.iter().any(|(_, changes)| changes.generation.is_some())
     }
 
-    /// Puts the tables that temporal joins look up first. If no order does, reads the spilled rows back, and returns their memory.
+    /// Puts the tables that temporal joins look up first. If no order does, reads the spilled rows
+    /// back, and returns their memory.
     async fn order_for_lookups(&mut self, session: &Session) -> Result<Option<MemoryCharge>> {
         let before = session.frontend.catalog();
         let after = eddyline_raft_meta::preview_catalog(&before, &self.catalog_changes)?;
         let tables: Vec<ObjectId> = self.rows.iter().map(|(table, _)| *table).collect();
-        // Differences pass first, all at once. A swapped relation itself is complete by then, but its dependents are not.
+        // Differences pass first, all at once. A swapped relation itself is complete by then, but
+        // its dependents are not.
         let rewired = |change: &CatalogChange| match change {
             CatalogChange::Rewire { relation, .. }
                 if !before.input_differences(&after, relation.id).is_empty() =>
@@ -99,7 +103,10 @@ impl CommitRequest {
             };
         let explained = |error: Error| {
             error
-                .with_detail(format!("The transaction changes both sides of a temporal join in \"{view}\", so it cannot spill."))
+                .with_detail(format!(
+                    "The transaction changes both sides of a temporal join in \"{view}\", so it \
+                     cannot spill."
+                ))
                 .with_hint("Use smaller transactions.")
         };
         let mut memory = session.account.charge();
@@ -122,7 +129,8 @@ impl CommitRequest {
         Ok(Some(memory))
     }
 
-    /// Commits and waits as its level says. Returns the epoch of its rows. Once they are in an epoch, only the waiting can be cancelled.
+    /// Commits and waits as its level says. Returns the epoch of its rows. Once they are in an
+    /// epoch, only the waiting can be cancelled.
     pub async fn commit(
         mut self,
         session: &Session,
@@ -242,7 +250,8 @@ struct CommitSubmission<'a> {
     gate: Option<u64>,
     /// It must pass in one epoch.
     is_indivisible: bool,
-    /// What the locks wait for if this is dropped with them and without a gate, as when its client disconnects.
+    /// What the locks wait for if this is dropped with them and without a gate, as when its client
+    /// disconnects.
     if_abandoned: AbandonedCommit,
 }
 
@@ -452,7 +461,8 @@ fn with_cause(session: &Session, jobs: &BTreeSet<JobId>, error: Error) -> Error 
     }
 }
 
-/// The generation and epoch of each table's last asynchronous commit on this node, which may not be durable yet.
+/// The generation and epoch of each table's last asynchronous commit on this node, which may not be
+/// durable yet.
 #[derive(Default)]
 pub(crate) struct AsynchronousCommits(Mutex<BTreeMap<JobId, (u64, Epoch)>>);
 

@@ -1,4 +1,5 @@
-//! The one retry loop: which failures left nothing behind, and how often and how soon work is repeated after each.
+//! The one retry loop: which failures left nothing behind, and how often and how soon work is
+//! repeated after each.
 
 use crate::session::Session;
 use eddyline_env::clock;
@@ -20,8 +21,8 @@ pub(crate) enum RetryReason {
 }
 
 impl RetryReason {
-    /// Errors cross nodes, also those of an earlier release, as kind and SQLSTATE. Only this function interprets them.
-    /// `conflict` is what a lost race means at the caller's step.
+    /// Errors cross nodes, also those of an earlier release, as kind and SQLSTATE. Only this
+    /// function interprets them. `conflict` is what a lost race means at the caller's step.
     pub fn of(error: &Error, conflict: RetryReason) -> Option<Self> {
         match (error.kind(), error.sqlstate()) {
             _ if eddyline_serving::pin::is_incomplete(error) => Some(Self::SourceIncomplete),
@@ -101,7 +102,8 @@ impl StatementStart {
     /// Whether the catalog has changed since. The error may arrive shortly before the new catalog.
     async fn is_outdated(&self, session: &Session) -> bool {
         let has_changed = || session.frontend.catalog().version != self.catalog_version;
-        // A transaction gets many conflicts that are not about the catalog, and is run again by its client.
+        // A transaction gets many conflicts that are not about the catalog, and is run again by its
+        // client.
         if !has_changed() && !session.transaction.is_open() {
             session.frontend.coordinator().catch_up().await;
         }

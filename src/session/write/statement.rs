@@ -1,4 +1,5 @@
-//! INSERT, UPDATE and DELETE: computes rows, locks them, rechecks them, then writes them or buffers them for COMMIT.
+//! INSERT, UPDATE and DELETE: computes rows, locks them, rechecks them, then writes them or buffers
+//! them for COMMIT.
 
 use super::bulk::{self, BulkOutcome, BulkWrite, WriteChecks};
 use super::request::{CommitLevel, CommitRequest};
@@ -148,7 +149,8 @@ async fn run_once(
                     cancel,
                 )
                 .await?;
-            // Rows computed under a table lock need no recheck. Snapshot transactions are checked when their rows are buffered.
+            // Rows computed under a table lock need no recheck. Snapshot transactions are checked
+            // when their rows are buffered.
             let is_true =
                 dml.kind == DmlKind::Insert || isolation::has_snapshot(session) || has_table_lock;
             has_table_lock |= keys.is_none();
@@ -267,7 +269,8 @@ async fn is_current(
     cancel.race(are_unchanged(point, &query::latest(session, &[table])?, table, keys)).await
 }
 
-/// Locks the written rows. A bulk insert outside a block depends on no stored rows, so it blocks neither other rows nor other loads.
+/// Locks the written rows. A bulk insert outside a block depends on no stored rows, so it blocks
+/// neither other rows nor other loads.
 async fn lock_written(
     session: &Session,
     held: &mut LockGuard,
@@ -428,7 +431,8 @@ pub(crate) async fn insert(
     Ok((done.affected, write(session, table, done.changes, held, cancel).await?))
 }
 
-/// The table's current definition, if rows computed for `table` are still valid. The writer's lock keeps new constraints out.
+/// The table's current definition, if rows computed for `table` are still valid. The writer's lock
+/// keeps new constraints out.
 pub(super) fn current(catalog: &Catalog, table: &Relation) -> Result<Arc<Relation>> {
     let now = catalog.relations.get(&table.id).filter(|now| !catalog.staged.contains_key(&now.id));
     now.filter(|now| std::ptr::eq(now.as_ref(), table) || now.columns == table.columns)

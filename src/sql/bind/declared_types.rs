@@ -11,7 +11,8 @@ use eddyline_types::{Error, Result, SqlState, SqlType, map, sql_types, vector};
 use sqlparser::ast::{self, ArrayElemTypeDef, DataType as Sql};
 use std::sync::Arc;
 
-/// Levels of fields and elements in one type. Stored plans and files nest several messages for each.
+/// Levels of fields and elements in one type. Stored plans and files nest several messages for
+/// each.
 const MAX_DEPTH: usize = 12;
 /// Fields at all levels. A type that uses another one twice doubles its size.
 const MAX_FIELDS: usize = 10_000;

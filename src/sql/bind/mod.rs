@@ -1,8 +1,10 @@
 //! The binder: resolves names, infers types and plans statements.
 //!
-//! Everything is a function of the tree and the [`BindContext`]: binding the same statement against the same catalog gives the same result.
+//! Everything is a function of the tree and the [`BindContext`]: binding the same statement against
+//! the same catalog gives the same result.
 //!
-//! [`query`] and [`expr`] bind queries and expressions for all statements. [`dml`], [`ddl`] and [`utility`] hold the statements themselves.
+//! [`query`] and [`expr`] bind queries and expressions for all statements. [`dml`], [`ddl`] and
+//! [`utility`] hold the statements themselves.
 
 pub(crate) mod ddl;
 mod declared_types;

@@ -197,11 +197,16 @@ impl Binder<'_> {
             RelationKind::Source
                 if relation.spec.as_ref().is_some_and(|spec| spec.has_snapshots()) => {}
             RelationKind::Source if !self.for_view && !self.parsed.tree.has_limit() => {
-                return Err(Error::user(SqlState::FEATURE_NOT_SUPPORTED, format!("\"{}\" is a source: it keeps no rows", relation.name))
-                    .with_hint(format!(
-                        "Add LIMIT to see its messages. Create a materialized view over it, or a table with the same connector, to keep them: CREATE MATERIALIZED VIEW v AS SELECT * FROM {}.",
-                        relation.name
-                    )));
+                return Err(Error::user(
+                    SqlState::FEATURE_NOT_SUPPORTED,
+                    format!("\"{}\" is a source: it keeps no rows", relation.name),
+                )
+                .with_hint(format!(
+                    "Add LIMIT to see its messages. Create a materialized view over it, or a \
+                     table with the same connector, to keep them: CREATE MATERIALIZED VIEW v AS \
+                     SELECT * FROM {}.",
+                    relation.name
+                )));
             }
             RelationKind::Index => {
                 return Err(Error::user(
@@ -211,7 +216,8 @@ impl Binder<'_> {
                 .with_hint("Query its table instead. Indexes are used automatically."));
             }
             RelationKind::Source => {}
-            // A batch query may read an index instead of its table. A view must not depend on the index.
+            // A batch query may read an index instead of its table. A view must not depend on the
+            // index.
             RelationKind::Table | RelationKind::MaterializedView if !self.for_view => {
                 self.reads
                     .borrow_mut()
@@ -236,7 +242,8 @@ impl Binder<'_> {
         }
     }
 
-    /// Whether a session runs the query, as it does that of a plain view. ALTER binds existing views to see what they read.
+    /// Whether a session runs the query, as it does that of a plain view. ALTER binds existing
+    /// views to see what they read.
     pub(super) fn may_read_catalog(&self) -> bool {
         match &self.parsed.tree {
             _ if !self.for_view => true,
@@ -246,7 +253,8 @@ impl Binder<'_> {
         }
     }
 
-    /// A built-in scalar function. Those of the session are not for jobs, and those with an effect on it not for views.
+    /// A built-in scalar function. Those of the session are not for jobs, and those with an effect
+    /// on it not for views.
     pub(super) fn scalar_function(&self, name: &str) -> Option<Arc<ScalarUDF>> {
         let is_allowed = |function: &Arc<ScalarUDF>| {
             !self.for_view

@@ -85,7 +85,8 @@ fn ignored_of_view(tree: &CreateViewTree) -> Vec<String> {
             .is_none()
             .then(|| format!("option \"{name}\" is ignored: its value is not a positive duration")),
         SECURITY_BARRIER | SECURITY_INVOKER if tree.materialized => Some(format!(
-            "option \"{name}\" is ignored: a materialized view is computed with its owner's privileges"
+            "option \"{name}\" is ignored: a materialized view is computed with its owner's \
+             privileges"
         )),
         SECURITY_BARRIER | SECURITY_INVOKER => boolean(value)
             .is_none()
@@ -117,7 +118,8 @@ impl ParsedStatement {
         ViewOptions::of(view).freshness
     }
 
-    /// A warning for each option that the statement gives without effect. Earlier releases accepted them, so they are not refused.
+    /// A warning for each option that the statement gives without effect. Earlier releases accepted
+    /// them, so they are not refused.
     ///
     /// The options of a connector are checked by the connector.
     pub fn ignored_options(&self) -> Vec<String> {
@@ -126,7 +128,11 @@ impl ParsedStatement {
             StatementTree::Create(tree)
                 if tree.has_star && tree.without_columns.is_none() && tree.captured.is_none() =>
             {
-                vec!["* is ignored: it infers columns only from a connector, and only if none is declared".to_owned()]
+                vec![
+                    "* is ignored: it infers columns only from a connector, and only if none is \
+                     declared"
+                        .to_owned(),
+                ]
             }
             StatementTree::Create(tree)
                 if tree.kind == RelationKind::Table && tree.captured.is_none() =>
@@ -138,12 +144,21 @@ impl ParsedStatement {
                     .is_unlogged
                     .then(|| "UNLOGGED is ignored: every table is durable".to_owned());
                 ignored
-                    .map(|name| format!("option \"{name}\" is ignored: it has no effect on a table without a connector"))
+                    .map(|name| {
+                        format!(
+                            "option \"{name}\" is ignored: it has no effect on a table without a \
+                             connector"
+                        )
+                    })
                     .chain(unlogged)
                     .collect()
             }
             StatementTree::Declare { options, .. } if options.binary => {
-                vec!["BINARY is ignored: request the binary format through the extended query protocol".to_owned()]
+                vec![
+                    "BINARY is ignored: request the binary format through the extended query \
+                     protocol"
+                        .to_owned(),
+                ]
             }
             StatementTree::Object(tree) => match tree.as_ref() {
                 ObjectTree::Privileges(PrivilegeTree::Owner {
@@ -161,16 +176,17 @@ impl ParsedStatement {
                     .collect(),
                 _ => Vec::new(),
             },
-            StatementTree::Sql(statement) => {
-                match statement.as_ref() {
-                    Statement::CreateFunction(create)
-                        if create.security == Some(FunctionSecurity::Definer) =>
-                    {
-                        vec!["SECURITY DEFINER is ignored: a function runs with its caller's privileges".to_owned()]
-                    }
-                    _ => Vec::new(),
+            StatementTree::Sql(statement) => match statement.as_ref() {
+                Statement::CreateFunction(create)
+                    if create.security == Some(FunctionSecurity::Definer) =>
+                {
+                    vec![
+                        "SECURITY DEFINER is ignored: a function runs with its caller's privileges"
+                            .to_owned(),
+                    ]
                 }
-            }
+                _ => Vec::new(),
+            },
             _ => Vec::new(),
         }
     }

@@ -1,7 +1,8 @@
-//! Privilege checks. Every statement is checked when it is bound, and is bound again after privileges change.
+//! Privilege checks. Every statement is checked when it is bound, and is bound again after
+//! privileges change.
 //!
-//! [`check`] has the requirements of each kind of statement. Reads are checked when a relation is resolved ([`Binder::check_privilege`]),
-//! inside a view with the privileges of its owner.
+//! [`check`] has the requirements of each kind of statement. Reads are checked when a relation is
+//! resolved ([`Binder::check_privilege`]), inside a view with the privileges of its owner.
 
 use crate::bind::Binder;
 use crate::bind::ddl::functions;
@@ -316,7 +317,8 @@ fn check_member(binder: &Binder<'_>, role: &str) -> Result<()> {
     Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("must be member of role \"{role}\"")))
 }
 
-/// The sequences that the DEFAULTs of a table take numbers from. One that the statement creates is not in the catalog yet.
+/// The sequences that the DEFAULTs of a table take numbers from. One that the statement creates is
+/// not in the catalog yet.
 fn check_numbered(
     binder: &Binder<'_>,
     table: ObjectId,
@@ -477,7 +479,8 @@ pub(super) fn bind_privileges(binder: &Binder<'_>, tree: &PrivilegeTree) -> Resu
                         format!("role \"{owner}\" does not exist"),
                     ));
                 }
-                // ALTER INDEX gets its warning from `ignored_options`; ALTER TABLE does not tell that it names an index.
+                // ALTER INDEX gets its warning from `ignored_options`; ALTER TABLE does not tell
+                // that it names an index.
                 let notice = matches!(of, GrantTargets::Relations(None, _))
                     .then(|| super::options::INDEX_OWNER_IGNORED.to_owned());
                 return Ok(DdlStatement {

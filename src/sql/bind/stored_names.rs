@@ -1,7 +1,8 @@
 //! Names in stored definitions keep the meaning that they had when the relation was created.
 //!
-//! A definition is its text as written and its [`BoundInput`]s, which map the text's names to object IDs and column positions. Where two
-//! inputs share a name, the definition has the creator's search path as the option `search_path`.
+//! A definition is its text as written and its [`BoundInput`]s, which map the text's names to
+//! object IDs and column positions. Where two inputs share a name, the definition has the creator's
+//! search path as the option `search_path`.
 
 use crate::parse::fold;
 use eddyline_protocol::catalog::{BoundInput, DEFAULT_SCHEMA};
@@ -19,7 +20,8 @@ impl DependencyNames {
         DependencyNames(catalog.inputs_of(relation).into_owned())
     }
 
-    /// The relation that a name meant. The body of a function may name others, which are looked up as they are now.
+    /// The relation that a name meant. The body of a function may name others, which are looked up
+    /// as they are now.
     pub fn find<'c>(
         &self,
         catalog: &'c Catalog,

@@ -2,7 +2,8 @@
 
 use sqlparser::ast::{self, BinaryOperator, Expr as Sql};
 
-/// `a OR b OR c OR d` is parsed as a left-deep tree; a balanced one means the same and needs little stack everywhere after.
+/// `a OR b OR c OR d` is parsed as a left-deep tree; a balanced one means the same and needs little
+/// stack everywhere after.
 pub(super) fn balance(expr: &mut Sql) {
     let Sql::BinaryOp { op, left, .. } = expr else { return };
     if !matches!(op, BinaryOperator::And | BinaryOperator::Or) {

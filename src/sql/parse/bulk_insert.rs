@@ -1,4 +1,5 @@
-//! The fast path for long INSERTs of constants. An AST would take hundreds of times the text's size, so rows are scanned as in COPY.
+//! The fast path for long INSERTs of constants. An AST would take hundreds of times the text's
+//! size, so rows are scanned as in COPY.
 
 use super::{StatementTree, TextPositions, parse_statements};
 use crate::statement::ParsedStatement;
@@ -90,7 +91,8 @@ impl LiteralRows {
             0 => String::new(),
             _ => skipped.map(|c| if c == '\n' { '\n' } else { '-' }).collect(),
         };
-        // One token instead of many; the shortest row and its comma, `(1),`, are as long as an empty comment.
+        // One token instead of many; the shortest row and its comma, `(1),`, are as long as an
+        // empty comment.
         let blank = blank.get(4..).map_or(String::new(), |inner| format!("/*{inner}*/"));
         format!(
             "{}{blank}{}",
@@ -117,7 +119,8 @@ fn single(mut statements: Vec<ParsedStatement>, of: &ParsedStatement) -> Result<
     Ok(ParsedStatement { offset: of.offset, positions: of.positions.clone(), ..one })
 }
 
-/// Parses a text that is one long INSERT of constants. `None` for anything else, including invalid syntax.
+/// Parses a text that is one long INSERT of constants. `None` for anything else, including invalid
+/// syntax.
 pub(super) fn long_insert(text: &str) -> Option<ParsedStatement> {
     let is_insert =
         text.len() >= LONG && text.trim_start().get(..6)?.eq_ignore_ascii_case("insert");
@@ -262,7 +265,8 @@ impl ValuesScanner<'_> {
                 let (whole, fraction) = digits.split_once('.').unwrap_or((digits, "0"));
                 let are_digits =
                     |part: &str| !part.is_empty() && part.bytes().all(|c| c.is_ascii_digit());
-                // Other forms (`1e3`, `007`, `.5`, `- 1`, `-0`) are rare, and some differ from their canonical text.
+                // Other forms (`1e3`, `007`, `.5`, `- 1`, `-0`) are rare, and some differ from
+                // their canonical text.
                 let plain = are_digits(whole)
                     && are_digits(fraction)
                     && (whole == "0" || !whole.starts_with('0'))

@@ -1,4 +1,5 @@
-//! `ON CONFLICT (lower(a), b) WHERE c`. sqlparser takes only column names there, so such a target travels as one quoted name.
+//! `ON CONFLICT (lower(a), b) WHERE c`. sqlparser takes only column names there, so such a target
+//! travels as one quoted name.
 
 use super::{TextPositions, TokenCursor, check_depth, index, word};
 use eddyline_types::{Error, Result};

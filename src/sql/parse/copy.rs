@@ -30,7 +30,8 @@ pub(crate) fn parse_copy(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
         c.expect_words(&["from"])?;
     }
     let refused = c.refuse("COPY with a file or program").with_hint(
-        "Use COPY ... FROM STDIN or TO STDOUT, \\copy in psql or eddyline sql, read_csv() for a file on the server, or COPY ... TO 'file' (FORMAT parquet).",
+        "Use COPY ... FROM STDIN or TO STDOUT, \\copy in psql or eddyline sql, read_csv() for a \
+         file on the server, or COPY ... TO 'file' (FORMAT parquet).",
     );
     let file = match c.eat_words(&[if to { "stdout" } else { "stdin" }]) {
         true => None,

@@ -454,7 +454,8 @@ fn parse_relation(
     }
 }
 
-/// `INCLUDE offset AS name`: a column for what a message carries besides its value. The connector learns of it by an option.
+/// `INCLUDE offset AS name`: a column for what a message carries besides its value. The connector
+/// learns of it by an option.
 fn include(c: &mut TokenCursor<'_>, tree: &mut CreateTree) -> Result<()> {
     let position = c.peek().map_or(0, |t| c.positions().of_location(t.span.start));
     let mut what = c.identifier()?.to_lowercase();
@@ -476,9 +477,15 @@ fn include(c: &mut TokenCursor<'_>, tree: &mut CreateTree) -> Result<()> {
         "offset" => ast::DataType::BigInt(None),
         "timestamp" => ast::DataType::Timestamp(None, ast::TimezoneInfo::WithTimeZone),
         _ => {
-            return Err(Error::unsupported(format!("INCLUDE {} is not supported", what.to_uppercase()))
-                .with_hint("Known are KEY, PAYLOAD, TOPIC, SUBJECT, PARTITION, OFFSET, TIMESTAMP and HEADER 'name'.")
-                .with_position(position));
+            return Err(Error::unsupported(format!(
+                "INCLUDE {} is not supported",
+                what.to_uppercase()
+            ))
+            .with_hint(
+                "Known are KEY, PAYLOAD, TOPIC, SUBJECT, PARTITION, OFFSET, TIMESTAMP and HEADER \
+                 'name'.",
+            )
+            .with_position(position));
         }
     };
     let name = if c.eat_words(&["as"]) {

@@ -8,7 +8,8 @@ use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 use std::sync::Arc;
 
-/// Recursion that sqlparser may use; parentheses are limited before (`MAX_NESTING`), prefix operators only here.
+/// Recursion that sqlparser may use; parentheses are limited before (`MAX_NESTING`), prefix
+/// operators only here.
 const RECURSION_LIMIT: usize = 600;
 
 #[derive(Clone)]
@@ -186,7 +187,8 @@ impl<'a> TokenCursor<'a> {
         self.sqlparser_until(self.rest().len(), parse)
     }
 
-    /// The same for one list element. Only its tokens are passed, because sqlparser copies its input.
+    /// The same for one list element. Only its tokens are passed, because sqlparser copies its
+    /// input.
     pub(crate) fn sqlparser_element<T>(
         &mut self,
         parse: impl Fn(&mut Parser<'_>) -> Result<T, ParserError>,
@@ -194,7 +196,8 @@ impl<'a> TokenCursor<'a> {
         self.sqlparser_before(|_| false, parse)
     }
 
-    /// An expression in a column definition. It ends before the constraint NOT NULL, which sqlparser would read as IS NOT NULL.
+    /// An expression in a column definition. It ends before the constraint NOT NULL, which
+    /// sqlparser would read as IS NOT NULL.
     pub(crate) fn column_expression(&mut self) -> Result<sqlparser::ast::Expr> {
         let rest = self.rest();
         let is = |at: usize, wanted: &str| {
@@ -206,7 +209,8 @@ impl<'a> TokenCursor<'a> {
         )
     }
 
-    /// Parses up to the end of a list element, or up to the first position outside brackets for which `ends` holds.
+    /// Parses up to the end of a list element, or up to the first position outside brackets for
+    /// which `ends` holds.
     fn sqlparser_before<T>(
         &mut self,
         ends: impl Fn(usize) -> bool,
@@ -244,7 +248,8 @@ impl<'a> TokenCursor<'a> {
             .with_tokens_with_locations(rest.to_vec());
         match parse(&mut parser) {
             Ok(tree) => {
-                // Count the unconsumed tokens: the parser's own index is that of the previous token, which needs a special case at the start.
+                // Count the unconsumed tokens: the parser's own index is that of the previous
+                // token, which needs a special case at the start.
                 let mut left = beyond;
                 while parser.next_token().token != Token::EOF {
                     left += 1;

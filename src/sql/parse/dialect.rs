@@ -25,7 +25,8 @@ const NEEDS_AS: [Keyword; 38] = [
 /// The PostgreSQL dialect with corrected precedence and additional expression syntax.
 #[derive(Debug, Default)]
 pub(crate) struct PostgresDialect {
-    /// The statement contains SYSTEM_TIME. In other statements `at` and `before` may be table names.
+    /// The statement contains SYSTEM_TIME. In other statements `at` and `before` may be table
+    /// names.
     pub has_versions: bool,
 }
 
@@ -54,7 +55,8 @@ fn is_custom_type(token: &Token) -> bool {
         )
 }
 
-/// Whether a bracket that was just opened holds VALUES, or a query whose first part has brackets of its own.
+/// Whether a bracket that was just opened holds VALUES, or a query whose first part has brackets of
+/// its own.
 fn starts_query(parser: &Parser<'_>) -> bool {
     let at = |ahead: usize| &parser.token_at(parser.index() + ahead).token;
     if parser.index() == 0 || parser.token_at(parser.index() - 1).token != Token::LParen {
@@ -78,7 +80,8 @@ fn starts_query(parser: &Parser<'_>) -> bool {
         .any(|word| is_word(at(next), word))
 }
 
-/// ESCAPE before more than the one constant that sqlparser takes. It is parsed as an operator on the pattern.
+/// ESCAPE before more than the one constant that sqlparser takes. It is parsed as an operator on
+/// the pattern.
 fn is_computed_escape(parser: &Parser<'_>) -> bool {
     let [first, second, third] = parser.peek_tokens_ref().map(|token| &token.token);
     is_word(first, "escape")
@@ -99,7 +102,8 @@ fn is_l1_distance(parser: &Parser<'_>) -> bool {
     )
 }
 
-/// Expressions of PostgreSQL that start with a word which sqlparser would take for a column or call.
+/// Expressions of PostgreSQL that start with a word which sqlparser would take for a column or
+/// call.
 fn keyword_prefix(parser: &mut Parser<'_>) -> Result<Option<Expr>, ParserError> {
     let [first, second, _, _, fifth] = parser.peek_tokens_ref().map(|token| &token.token);
     let is_string = |token: &Token| matches!(token, Token::SingleQuotedString(_));
@@ -151,7 +155,8 @@ fn keyword_prefix(parser: &mut Parser<'_>) -> Result<Option<Expr>, ParserError> 
     Ok(None)
 }
 
-/// An operator that consists of `<`, `>`, `=` and `-` cannot end in a sign, but the tokenizer reads `>-1` and `->-1` that way.
+/// An operator that consists of `<`, `>`, `=` and `-` cannot end in a sign, but the tokenizer reads
+/// `>-1` and `->-1` that way.
 fn signed_operator(token: &Token) -> Option<(BinaryOperator, UnaryOperator)> {
     use BinaryOperator as B;
     let Token::CustomBinaryOperator(written) = token else { return None };

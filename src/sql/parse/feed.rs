@@ -21,7 +21,8 @@ pub(crate) struct FeedTree {
     pub to: FeedDestination,
 }
 
-/// `SUBSCRIBE [TO] relation [WITH (SNAPSHOT, PROGRESS)] [AS OF epoch] [UP TO epoch]`, from SUBSCRIBE on.
+/// `SUBSCRIBE [TO] relation [WITH (SNAPSHOT, PROGRESS)] [AS OF epoch] [UP TO epoch]`, from
+/// SUBSCRIBE on.
 pub(super) fn parse_subscribe(c: &mut TokenCursor<'_>, to: FeedDestination) -> Result<FeedTree> {
     c.expect_words(&["subscribe"])?;
     c.eat_words(&["to"]);
@@ -70,7 +71,8 @@ fn epoch(c: &mut TokenCursor<'_>) -> Result<u64> {
     c.eat_number().ok_or_else(|| c.syntax_error())
 }
 
-/// `DECLARE cursor SUBSCRIPTION CURSOR FOR subscription [FULL | SINCE now() | begin() | last | milliseconds]`, from FOR on.
+/// `DECLARE cursor SUBSCRIPTION CURSOR FOR subscription [FULL | SINCE now() | begin() | last |
+/// milliseconds]`, from FOR on.
 pub(super) fn parse_cursor(c: &mut TokenCursor<'_>, cursor: String) -> Result<StatementTree> {
     c.expect_words(&["for"])?;
     let name = c.object_name()?;
@@ -111,7 +113,8 @@ pub(crate) struct SubscriptionTree {
     pub options: BTreeMap<String, String>,
 }
 
-/// `CREATE SUBSCRIPTION [IF NOT EXISTS] name FROM relation [WITH (retention = '1 day')]`, from the name on.
+/// `CREATE SUBSCRIPTION [IF NOT EXISTS] name FROM relation [WITH (retention = '1 day')]`, from the
+/// name on.
 pub(super) fn parse_subscription(c: &mut TokenCursor<'_>) -> Result<SubscriptionTree> {
     let if_not_exists = c.if_not_exists();
     let name = c.object_name()?;

@@ -1,4 +1,5 @@
-//! `(row).*`, which sqlparser's PostgreSQL dialect lacks. The star is rewritten to a field with a reserved name.
+//! `(row).*`, which sqlparser's PostgreSQL dialect lacks. The star is rewritten to a field with a
+//! reserved name.
 
 use sqlparser::ast::{AccessExpr, Expr};
 use sqlparser::keywords::Keyword;

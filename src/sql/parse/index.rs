@@ -9,7 +9,8 @@ use sqlparser::ast::{self, ObjectName};
 use sqlparser::tokenizer::Token;
 use std::collections::BTreeMap;
 
-/// `CREATE [UNIQUE] INDEX [CONCURRENTLY] [[IF NOT EXISTS] name] ON table [USING method] (keys) [INCLUDE (columns)] [WHERE condition]`.
+/// `CREATE [UNIQUE] INDEX [CONCURRENTLY] [[IF NOT EXISTS] name] ON table [USING method] (keys)
+/// [INCLUDE (columns)] [WHERE condition]`.
 #[derive(Clone, Debug)]
 pub(crate) struct IndexTree {
     pub name: Option<String>,

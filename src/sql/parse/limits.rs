@@ -1,4 +1,5 @@
-//! Limits on the size and nesting of a statement. They bound the stack depth and the time of planning.
+//! Limits on the size and nesting of a statement. They bound the stack depth and the time of
+//! planning.
 
 use super::{TextPositions, balance, walk, walk_mut};
 use eddyline_types::{Error, Result, SqlState};
@@ -9,7 +10,8 @@ use std::ops::ControlFlow;
 /// Nested parentheses, CASEs and subqueries that a statement may have.
 pub const MAX_NESTING: usize = 200;
 
-/// Depth that an expression may have when chains of operators are counted (`a + b + c` has depth 2).
+/// Depth that an expression may have when chains of operators are counted (`a + b + c` has depth
+/// 2).
 pub const MAX_DEPTH: usize = 1500;
 
 /// The same for `+ - * / % ^`: the planner's work grows with the cube of such a chain.
@@ -100,7 +102,11 @@ fn limit_items(count: usize) -> ControlFlow<Error> {
 /// The error of a text that is nested too deeply.
 pub(crate) fn too_deep() -> Error {
     Error::user(SqlState::STATEMENT_TOO_COMPLEX, "statement is nested too deeply")
-        .with_detail(format!("Parentheses may be nested {MAX_NESTING} deep, chains of operators {MAX_DEPTH} long, of arithmetic {MAX_ARITHMETIC}; {MAX_RELATIONS} tables and subqueries may be read, {MAX_JOINS} joined."))
+        .with_detail(format!(
+            "Parentheses may be nested {MAX_NESTING} deep, chains of operators {MAX_DEPTH} long, \
+             of arithmetic {MAX_ARITHMETIC}; {MAX_RELATIONS} tables and subqueries may be read, \
+             {MAX_JOINS} joined."
+        ))
         .with_hint("Write long chains of OR as IN (...), or split the statement.")
 }
 

@@ -1,4 +1,5 @@
-//! PostgreSQL accepts locking clauses before LIMIT, OFFSET and FETCH. sqlparser accepts them only after, so they are moved there.
+//! PostgreSQL accepts locking clauses before LIMIT, OFFSET and FETCH. sqlparser accepts them only
+//! after, so they are moved there.
 
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
@@ -7,7 +8,8 @@ fn is_keyword(token: Option<&TokenWithSpan>, keywords: &[&str]) -> bool {
         if word.quote_style.is_none() && keywords.iter().any(|keyword| word.value.eq_ignore_ascii_case(keyword)))
 }
 
-/// The number of tokens in the leading `FOR {UPDATE | SHARE} [OF name, ...] [NOWAIT | SKIP LOCKED]` clauses.
+/// The number of tokens in the leading `FOR {UPDATE | SHARE} [OF name, ...] [NOWAIT | SKIP LOCKED]`
+/// clauses.
 fn clauses_length(tokens: &[TokenWithSpan]) -> usize {
     let mut at = 0;
     while is_keyword(tokens.get(at), &["for"])

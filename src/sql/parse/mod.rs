@@ -1,7 +1,9 @@
-//! Text to trees: one token stream per statement; our own statements by hand, the rest by sqlparser with the Postgres dialect.
+//! Text to trees: one token stream per statement; our own statements by hand, the rest by sqlparser
+//! with the Postgres dialect.
 //!
-//! The text is tokenised once and split at semicolons. Nesting is limited before anything recursive runs, so that no text, however
-//! deep, overflows a stack: it gets SQLSTATE 54001. Syntax errors have Postgres' wording and a position in the whole text.
+//! The text is tokenised once and split at semicolons. Nesting is limited before anything recursive
+//! runs, so that no text, however deep, overflows a stack: it gets SQLSTATE 54001. Syntax errors
+//! have Postgres' wording and a position in the whole text.
 
 mod alter;
 mod array_parameters;
@@ -197,12 +199,14 @@ pub(crate) fn on_big_stack<T>(f: impl FnOnce() -> T) -> T {
     stacker::maybe_grow(128 << 20, STACK_BYTES, f)
 }
 
-/// Splits a text into statements and parses each. As in PostgreSQL, one syntax error rejects the whole text.
+/// Splits a text into statements and parses each. As in PostgreSQL, one syntax error rejects the
+/// whole text.
 pub fn parse(text: &str) -> Result<Vec<ParsedStatement>> {
     parse_within(text, |_| Ok(()))
 }
 
-/// Like `parse`, but first calls `room` with the estimated memory in bytes, and fails if that fails.
+/// Like `parse`, but first calls `room` with the estimated memory in bytes, and fails if that
+/// fails.
 pub fn parse_within(
     text: &str,
     room: impl FnOnce(usize) -> Result<()>,
@@ -328,7 +332,8 @@ fn parse_tree(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
     } else if c.eat_words(&["reset"]) {
         return parse_reset(c);
     } else if c.at_words(&["vacuum"]) {
-        // Background compaction covers plain VACUUM. Only FULL forces the compactions that it skips.
+        // Background compaction covers plain VACUUM. Only FULL forces the compactions that it
+        // skips.
         let all = c.at_words(&["vacuum", "full"])
             || c.rest().iter().take_while(|t| t.token != Token::RParen).any(|t| word(t) == "full");
         c.skip_all();
@@ -349,7 +354,8 @@ fn parse_tree(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
     Ok(StatementTree::Sql(Box::new(statement)))
 }
 
-/// These extensions are built in. PostgreSQL has `plpgsql` from the start, so dumps name it even if nothing uses it.
+/// These extensions are built in. PostgreSQL has `plpgsql` from the start, so dumps name it even if
+/// nothing uses it.
 fn parse_extension(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
     c.if_not_exists();
     let name = c.identifier()?;
@@ -373,7 +379,8 @@ fn parse_extension(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
     Ok(StatementTree::Nothing { tag: "CREATE EXTENSION" })
 }
 
-/// INSERT. sqlparser lacks OVERRIDING SYSTEM VALUE, so the clause is stored in Hive's `overwrite` flag.
+/// INSERT. sqlparser lacks OVERRIDING SYSTEM VALUE, so the clause is stored in Hive's `overwrite`
+/// flag.
 fn parse_insert(c: &mut TokenCursor<'_>) -> Result<Statement> {
     let overriding =
         c.rest().windows(3).position(|w| word(&w[0]) == "overriding" && word(&w[2]) == "value");

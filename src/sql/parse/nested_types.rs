@@ -1,11 +1,14 @@
-//! RisingWave's `STRUCT<a INT, ..>` and `MAP(key, value)`, which sqlparser lacks in this dialect. Each becomes one quoted name.
+//! RisingWave's `STRUCT<a INT, ..>` and `MAP(key, value)`, which sqlparser lacks in this dialect.
+//! Each becomes one quoted name.
 
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
-/// Starts such a name and separates its parts: the keyword, then the names and types of the fields, or the key and value type.
+/// Starts such a name and separates its parts: the keyword, then the names and types of the fields,
+/// or the key and value type.
 pub(crate) const SEPARATOR: char = '\u{4}';
 
-/// Whether the words before a position make it the place of a type. `opener` is the word before the enclosing parenthesis.
+/// Whether the words before a position make it the place of a type. `opener` is the word before the
+/// enclosing parenthesis.
 pub(super) fn expects_type(behind: &[&str], opener: &str) -> bool {
     match behind {
         [.., "::" | "returns"] => true,
@@ -16,7 +19,8 @@ pub(super) fn expects_type(behind: &[&str], opener: &str) -> bool {
     }
 }
 
-/// The name for a type whose keyword is followed by `rest`, and how many of those tokens it replaces.
+/// The name for a type whose keyword is followed by `rest`, and how many of those tokens it
+/// replaces.
 pub(super) fn collapsed(keyword: &str, rest: &[TokenWithSpan]) -> Option<(usize, String)> {
     let (mut depth, mut name, mut starts_field) =
         (1, format!("{SEPARATOR}{keyword}{SEPARATOR}"), keyword == "struct");

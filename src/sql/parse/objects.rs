@@ -37,13 +37,15 @@ pub(crate) enum ObjectTree {
         name: String,
         if_exists: bool,
     },
-    /// `ALTER SOURCE | TABLE | SINK name SET (option = value, ...)`, or `SET option = value`; `None`: DEFAULT. PAUSE and RESUME are an option, too.
+    /// `ALTER SOURCE | TABLE | SINK name SET (option = value, ...)`, or `SET option = value`;
+    /// `None`: DEFAULT. PAUSE and RESUME are an option, too.
     Configure {
         kind: RelationKind,
         name: ObjectName,
         changes: BTreeMap<String, Option<String>>,
     },
-    /// `ALTER TABLE | VIEW | MATERIALIZED VIEW | SOURCE | SINK | INDEX | SEQUENCE [IF EXISTS] name RENAME TO new`.
+    /// `ALTER TABLE | VIEW | MATERIALIZED VIEW | SOURCE | SINK | INDEX | SEQUENCE [IF EXISTS] name
+    /// RENAME TO new`.
     Rename {
         name: ObjectName,
         new: String,
@@ -54,7 +56,8 @@ pub(crate) enum ObjectTree {
         name: ObjectName,
         other: ObjectName,
     },
-    /// `ALTER TABLE | MATERIALIZED VIEW | SINK | INDEX [IF EXISTS] name SET PARALLELISM = n`; 0: ADAPTIVE or DEFAULT.
+    /// `ALTER TABLE | MATERIALIZED VIEW | SINK | INDEX [IF EXISTS] name SET PARALLELISM = n`; 0:
+    /// ADAPTIVE or DEFAULT.
     Parallelism {
         kind: RelationKind,
         name: ObjectName,
@@ -468,7 +471,8 @@ pub(super) fn parse_object(c: &mut TokenCursor<'_>) -> Result<Option<StatementTr
     Ok(None)
 }
 
-/// Consumes `name VERB` only if the statement ends there, because the verbs may be names in other statements.
+/// Consumes `name VERB` only if the statement ends there, because the verbs may be names in other
+/// statements.
 pub(super) fn named_and<'v>(
     c: &mut TokenCursor<'_>,
     verbs: &[&'v str],

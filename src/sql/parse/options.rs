@@ -6,7 +6,8 @@ use eddyline_types::{Error, Result, SqlState};
 use sqlparser::tokenizer::Token;
 use std::collections::BTreeMap;
 
-/// `(a.b = 'x', c = 3, d = true, e = SECRET s)`: names in lower case; a name given twice is an error.
+/// `(a.b = 'x', c = 3, d = true, e = SECRET s)`: names in lower case; a name given twice is an
+/// error.
 pub(super) fn options(c: &mut TokenCursor<'_>) -> Result<BTreeMap<String, String>> {
     option_list(c, false)
 }

@@ -19,7 +19,8 @@ pub(crate) enum PrivilegeTree {
     },
     /// `GRANT roles TO members`, or REVOKE.
     Members { is_grant: bool, roles: Vec<String>, members: Vec<String> },
-    /// `ALTER DEFAULT PRIVILEGES [FOR ROLE owners] [IN SCHEMA schemas] GRANT privileges ON kind TO roles`, or REVOKE.
+    /// `ALTER DEFAULT PRIVILEGES [FOR ROLE owners] [IN SCHEMA schemas] GRANT privileges ON kind TO
+    /// roles`, or REVOKE.
     DefaultPrivileges {
         is_grant: bool,
         privileges: Option<Vec<Privilege>>,

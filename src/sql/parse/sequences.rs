@@ -1,4 +1,5 @@
-//! CREATE and ALTER SEQUENCE, and columns that take their numbers from one: SERIAL, GENERATED .. AS IDENTITY.
+//! CREATE and ALTER SEQUENCE, and columns that take their numbers from one: SERIAL, GENERATED .. AS
+//! IDENTITY.
 
 use super::{TokenCursor, signed_count};
 use eddyline_protocol::catalog::IdentityGeneration;

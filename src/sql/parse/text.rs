@@ -6,7 +6,8 @@ use eddyline_types::{Error, SqlState};
 use sqlparser::parser::ParserError;
 use sqlparser::tokenizer::{Location, Token, TokenWithSpan, TokenizerError};
 
-/// Characters between two indexed ones: a position costs a scan of at most so many, however long its line is.
+/// Characters between two indexed ones: a position costs a scan of at most so many, however long
+/// its line is.
 const STRIDE: usize = 64;
 
 /// Where lines start, to turn the parser's lines and columns into offsets.
@@ -41,7 +42,8 @@ impl TextPositions {
         self.of_line_column(location.line, location.column)
     }
 
-    /// 1-based character position of a 1-based line and column; past the end: one after the last character.
+    /// 1-based character position of a 1-based line and column; past the end: one after the last
+    /// character.
     pub(crate) fn of_line_column(&self, line: u64, column: u64) -> u32 {
         let end = self.chars + 1;
         match line.checked_sub(1).and_then(|l| self.lines.get(l as usize)) {

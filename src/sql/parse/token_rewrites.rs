@@ -1,4 +1,5 @@
-//! PostgreSQL syntax that sqlparser lacks, rewritten in the tokens. What has no equivalent is carried by a name that starts with a control character.
+//! PostgreSQL syntax that sqlparser lacks, rewritten in the tokens. What has no equivalent is
+//! carried by a name that starts with a control character.
 
 use super::{TextPositions, nested_types, traversal, word};
 use eddyline_types::{Error, Result};

@@ -1,4 +1,5 @@
-//! Statements about transactions: BEGIN, SET TRANSACTION, SET CONSTRAINTS, LOCK TABLE, and LISTEN and NOTIFY, which take effect at commit.
+//! Statements about transactions: BEGIN, SET TRANSACTION, SET CONSTRAINTS, LOCK TABLE, and LISTEN
+//! and NOTIFY, which take effect at commit.
 
 use super::TokenCursor;
 use crate::statement::{IsolationLevel, TableLock, TransactionModes, TransactionStatement};
@@ -80,7 +81,8 @@ fn modes(c: &mut TokenCursor<'_>) -> Result<TransactionModes> {
                 .into_iter()
                 .find(|level| c.eat_words(&level.name().split(' ').collect::<Vec<_>>()));
             modes.isolation = Some(level.ok_or_else(|| c.syntax_error())?);
-        // A transaction that only reads never fails to serialize here, so it has nothing to wait for.
+        // A transaction that only reads never fails to serialize here, so it has nothing to wait
+        // for.
         } else if !c.eat_words(&["deferrable"]) && !c.eat_words(&["not", "deferrable"]) {
             return Err(c.syntax_error());
         }

@@ -1,4 +1,5 @@
-//! SEARCH and CYCLE of a recursive query. The tree carries them as text, in the name of `Cte::from`.
+//! SEARCH and CYCLE of a recursive query. The tree carries them as text, in the name of
+//! `Cte::from`.
 
 use super::dialect::PostgresDialect;
 use sqlparser::ast::{Expr, Ident};

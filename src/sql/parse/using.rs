@@ -1,4 +1,5 @@
-//! `JOIN ... USING (k) AS j`, which sqlparser lacks. The alias is rewritten to an extra USING column with a reserved prefix.
+//! `JOIN ... USING (k) AS j`, which sqlparser lacks. The alias is rewritten to an extra USING
+//! column with a reserved prefix.
 
 use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{Token, TokenWithSpan, Word};

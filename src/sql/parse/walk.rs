@@ -1,4 +1,5 @@
-//! AST traversal through trait objects. sqlparser's generic traversal is large, and would be compiled again for each visitor and break type.
+//! AST traversal through trait objects. sqlparser's generic traversal is large, and would be
+//! compiled again for each visitor and break type.
 
 use sqlparser::ast::{self, Visit, VisitMut, Visitor, VisitorMut};
 use std::ops::ControlFlow;

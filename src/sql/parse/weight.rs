@@ -1,4 +1,5 @@
-//! Estimates the memory for parsing and planning in advance. It depends on the token count more than on the text's length.
+//! Estimates the memory for parsing and planning in advance. It depends on the token count more
+//! than on the text's length.
 
 use super::StatementTree;
 use crate::statement::ParsedStatement;

@@ -1,4 +1,5 @@
-//! Administrative commands: statements that need no plan. Each has its syntax, privileges, tag and columns here, and one arm in the session.
+//! Administrative commands: statements that need no plan. Each has its syntax, privileges, tag and
+//! columns here, and one arm in the session.
 
 use crate::bind::Binder;
 use crate::bind::privileges::{check_owner_if_exists, superuser_required};

@@ -12,7 +12,8 @@ pub struct CopyIn {
     pub columns: Vec<usize>,
     /// Further columns, which get the next numbers of sequences.
     pub numbered: Vec<(usize, ObjectId)>,
-    /// For each column of the table but the hidden row id: an expression over the sent columns and the numbered ones.
+    /// For each column of the table but the hidden row id: an expression over the sent columns and
+    /// the numbered ones.
     pub exprs: Vec<Expr>,
     /// The data format.
     pub options: CopyOptions,

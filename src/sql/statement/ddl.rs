@@ -1,6 +1,8 @@
-//! Statements that change the catalog, as a list of steps. The steps of a statement, and of a transaction, take effect together or not at all.
+//! Statements that change the catalog, as a list of steps. The steps of a statement, and of a
+//! transaction, take effect together or not at all.
 //!
-//! In a step, [`NEW_RELATION`](super::NEW_RELATION) stands for the table that the statement has created last.
+//! In a step, [`NEW_RELATION`](super::NEW_RELATION) stands for the table that the statement has
+//! created last.
 
 use super::{BoundStatement, DmlStatement, ParsedStatement};
 use arrow::datatypes::DataType;
@@ -21,11 +23,13 @@ pub struct DdlStatement {
     pub notices: Vec<String>,
     /// IF EXISTS or IF NOT EXISTS applies to an object that only meta resolves.
     pub is_lenient: bool,
-    /// An upsert sink that keeps its keys may send all rows again. It must first deliver what it has.
+    /// An upsert sink that keeps its keys may send all rows again. It must first deliver what it
+    /// has.
     pub resends_upserts: bool,
     /// Types of `$1`, `$2`, ... in what is loaded.
     pub parameters: Vec<DataType>,
-    /// Set if the statement only alters a connector. Its step then has the options that result from the catalog at binding.
+    /// Set if the statement only alters a connector. Its step then has the options that result from
+    /// the catalog at binding.
     pub alter_connector: Option<AlterConnector>,
 }
 
@@ -64,7 +68,8 @@ pub enum DdlStep {
     Lock(ObjectId),
     /// Creates a relation and its job.
     Create(Box<CreateRelation>),
-    /// An index, planned by [`crate::plan_index`] for its table as it is by then. A unique one is validated.
+    /// An index, planned by [`crate::plan_index`] for its table as it is by then. A unique one is
+    /// validated.
     CreateIndex(Box<Relation>),
     /// A catalog-only change.
     Change(CatalogChange),
@@ -75,7 +80,8 @@ pub enum DdlStep {
     Load(Box<TableLoad>),
     /// Fills new columns: an UPDATE of all rows.
     Fill(Box<DmlStatement>),
-    /// TRUNCATE: a DELETE of all rows that foreign keys do not act on. With the table's plan, if an empty table can take its place.
+    /// TRUNCATE: a DELETE of all rows that foreign keys do not act on. With the table's plan, if an
+    /// empty table can take its place.
     Clear(Box<DmlStatement>, Option<Box<eddyline_protocol::FragmentGraph>>),
     /// Checks all rows of a table.
     #[allow(missing_docs)]
@@ -124,14 +130,16 @@ pub enum ReplacementDefinition {
     Statement(Box<ParsedStatement>),
     /// A staged relation that was built in the background.
     Staged(ObjectId),
-    /// A table with other types or another key, and its rows. TRUNCATE has none, nor a table that its source fills.
+    /// A table with other types or another key, and its rows. TRUNCATE has none, nor a table that
+    /// its source fills.
     Table(Box<CreateRelation>, Option<Box<TableLoad>>),
 }
 
 /// A relation to be created.
 #[derive(Clone, Debug)]
 pub struct CreateRelation {
-    /// Has the ID [`NEW_RELATION`](super::NEW_RELATION), `table` numbered within `graph`, and `created_ms` 0 until execution.
+    /// Has the ID [`NEW_RELATION`](super::NEW_RELATION), `table` numbered within `graph`, and
+    /// `created_ms` 0 until execution.
     pub relation: Relation,
     /// Its job; `None` for sources and views.
     pub graph: Option<FragmentGraph>,

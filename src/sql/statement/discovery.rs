@@ -1,4 +1,5 @@
-//! Completes the syntax tree of a CREATE with `(*)`. Discovered names never pass through the parser.
+//! Completes the syntax tree of a CREATE with `(*)`. Discovered names never pass through the
+//! parser.
 
 use super::ParsedStatement;
 use crate::bind::ddl::like::parse_type;
@@ -43,7 +44,8 @@ impl DiscoveredSchema {
         .join(", ")
     }
 
-    /// Adds the encoding and the options to a definition, in which `after_encoding` bytes follow the name of an encoding.
+    /// Adds the encoding and the options to a definition, in which `after_encoding` bytes follow
+    /// the name of an encoding.
     fn with_clauses(&self, text: &str, after_encoding: Option<usize>) -> String {
         let (start, end) = text.split_at(text.len() - after_encoding.unwrap_or(0));
         // The text may end in a comment.
@@ -67,7 +69,8 @@ impl DiscoveredSchema {
 }
 
 impl ParsedStatement {
-    /// The statement to bind. Its text is the definition to store, and its error positions stay those of the user's text.
+    /// The statement to bind. Its text is the definition to store, and its error positions stay
+    /// those of the user's text.
     pub fn completed(&self, mut found: DiscoveredSchema) -> Result<Self> {
         let mut statement = self.clone();
         let complete = || Error::unsupported("columns cannot be discovered in this statement");

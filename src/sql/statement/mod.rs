@@ -1,7 +1,8 @@
 //! The output of the front end: parsed and bound statements.
 //!
-//! A bound statement holds IDs and plans of one catalog snapshot, so a prepared statement is bound again when [`Catalog::version`]
-//! changes. A relation being created has no ID yet. Its entry and graph use [`NEW_RELATION`] and local table numbers, which meta replaces.
+//! A bound statement holds IDs and plans of one catalog snapshot, so a prepared statement is bound
+//! again when [`Catalog::version`] changes. A relation being created has no ID yet. Its entry and
+//! graph use [`NEW_RELATION`] and local table numbers, which meta replaces.
 
 mod admin;
 mod copy;
@@ -36,7 +37,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Stands for the relation being created: in `Relation::id`, and in `Source`, `DmlStatement`, `Materialize` and `Sink` of its graph.
+/// Stands for the relation being created: in `Relation::id`, and in `Source`, `DmlStatement`,
+/// `Materialize` and `Sink` of its graph.
 pub const NEW_RELATION: ObjectId = ObjectId(0);
 
 /// Name of the hidden column that is the key of rows that have none.
@@ -47,7 +49,8 @@ pub use eddyline_protocol::catalog::ROW_ID;
 pub struct ParsedStatement {
     /// Its own text, without the semicolon.
     pub text: String,
-    /// Characters before it in the whole text; error positions count from the start of the whole text.
+    /// Characters before it in the whole text; error positions count from the start of the whole
+    /// text.
     pub offset: u32,
     pub(crate) tree: crate::parse::StatementTree,
     pub(crate) positions: Arc<crate::parse::TextPositions>,
@@ -78,7 +81,8 @@ impl ParsedStatement {
 pub struct BindContext<'a> {
     /// The catalog snapshot.
     pub catalog: &'a Catalog,
-    /// Schemas in which unqualified names are looked up, in order; the first is where CREATE puts things. `pg_catalog` is always searched too.
+    /// Schemas in which unqualified names are looked up, in order; the first is where CREATE puts
+    /// things. `pg_catalog` is always searched too.
     pub search_path: &'a [String],
     /// The session's temporary schema, which is created on first use.
     pub temporary: &'a str,
@@ -102,7 +106,8 @@ pub trait SystemTables: Send + Sync {
         false
     }
 
-    /// The statistics of a relation, if they are at hand. The caller may sample the missing ones and bind again.
+    /// The statistics of a relation, if they are at hand. The caller may sample the missing ones
+    /// and bind again.
     fn statistics(
         &self,
         _relation: eddyline_types::ObjectId,
@@ -124,7 +129,8 @@ pub trait SystemTables: Send + Sync {
         )))
     }
 
-    /// Names and SQL types of the columns of some files. The caller may have to sample them and bind again.
+    /// Names and SQL types of the columns of some files. The caller may have to sample them and
+    /// bind again.
     fn file_columns(
         &self,
         _files: &ConnectorSpec,
@@ -172,7 +178,8 @@ pub trait SystemTables: Send + Sync {
         Vec::new()
     }
 
-    /// A scalar function such as `current_schema` or `pg_get_userbyid`, name in lower case and without schema. Only for queries, not for views.
+    /// A scalar function such as `current_schema` or `pg_get_userbyid`, name in lower case and
+    /// without schema. Only for queries, not for views.
     fn scalar_function(&self, name: &str) -> Option<Arc<ScalarUDF>> {
         let _ = name;
         None
@@ -209,7 +216,8 @@ impl SystemTables for NoSystemTables {
 #[derive(Clone, Debug)]
 #[allow(missing_docs)]
 pub enum CdcStatement {
-    /// `CREATE TABLE .. (*) FROM`: the source's columns, and its key unless `has_key`, belong between the two parts of the statement.
+    /// `CREATE TABLE .. (*) FROM`: the source's columns, and its key unless `has_key`, belong
+    /// between the two parts of the statement.
     FindColumns {
         source: Arc<Relation>,
         table: ConnectorSpec,
@@ -235,7 +243,8 @@ pub enum CdcStatement {
 pub enum BoundStatement {
     /// CREATE SOURCE, TABLE, VIEW, MATERIALIZED VIEW, SINK.
     CreateRelation(Box<CreateRelation>),
-    /// CREATE SOURCE or TABLE whose columns a schema registry knows: they belong between the two parts of the statement.
+    /// CREATE SOURCE or TABLE whose columns a schema registry knows: they belong between the two
+    /// parts of the statement.
     FindColumns { spec: Box<ConnectorSpec>, create: Box<ParsedStatement> },
     /// REFRESH SCHEMA: the relation gets the columns of its schema that it lacks.
     RefreshSchema(Box<Relation>),
@@ -265,7 +274,8 @@ pub enum BoundStatement {
     InsertRows { into: Box<CopyIn>, rows: RecordBatch },
     /// `COPY (query) TO STDOUT`.
     CopyOut { query: Box<SelectQuery>, options: CopyOptions, file: Option<String> },
-    /// EXPLAIN: the answer, one line each, in a column `QUERY PLAN`; `json`: as one value, for programs.
+    /// EXPLAIN: the answer, one line each, in a column `QUERY PLAN`; `json`: as one value, for
+    /// programs.
     Explain { lines: Vec<String>, json: bool },
     /// EXPLAIN EXECUTE name: of the statement that was prepared.
     ExplainExecute { name: String, json: bool },
@@ -314,8 +324,9 @@ pub struct SubscribeStatement {
     pub has_progress: bool,
     /// The last epoch to deliver.
     pub upto: Option<u64>,
-    /// Columns of the result. Of a subscription's cursor: those of the relation, `op` and `rw_timestamp`; else `eddy_epoch`, `eddy_progressed` if it was
-    /// asked for, `eddy_diff`, and those of the relation.
+    /// Columns of the result. Of a subscription's cursor: those of the relation, `op` and
+    /// `rw_timestamp`; else `eddy_epoch`, `eddy_progressed` if it was asked for, `eddy_diff`, and
+    /// those of the relation.
     pub output: SchemaRef,
     /// Where the rows are sent.
     pub to: FeedDestination,
@@ -392,7 +403,8 @@ pub struct CursorOptions {
     pub binary: bool,
 }
 
-/// The direction of FETCH and MOVE. A cursor is before the first row, on a row, or after the last one.
+/// The direction of FETCH and MOVE. A cursor is before the first row, on a row, or after the last
+/// one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FetchDirection {
     /// The next rows; `None`: all.
@@ -414,7 +426,8 @@ pub struct SelectQuery {
     pub parameters: Vec<DataType>,
     /// The same query as a read of one key or key prefix, when it is one.
     pub lookup: Option<KeyLookup>,
-    /// Otherwise a plan of key reads, if there is one. It may be abandoned at run time if it reads too much.
+    /// Otherwise a plan of key reads, if there is one. It may be abandoned at run time if it reads
+    /// too much.
     pub direct: Option<Arc<eddyline_expr::direct::DirectPlan>>,
     /// User relations that the query reads, views expanded, without duplicates.
     pub reads: Vec<ObjectId>,
@@ -449,7 +462,8 @@ pub enum RowLockMode {
 pub struct LockingClause {
     /// Their table.
     pub relation: ObjectId,
-    /// The query for the stored rows, including hidden columns. It has the parameters of the SELECT.
+    /// The query for the stored rows, including hidden columns. It has the parameters of the
+    /// SELECT.
     pub rows: BoundQuery,
     /// Its direct plan, if there is one.
     pub direct: Option<Arc<eddyline_expr::direct::DirectPlan>>,
@@ -460,12 +474,14 @@ pub struct LockingClause {
     pub skips_locked: bool,
 }
 
-/// `SELECT columns FROM relation WHERE k1 = v1 AND k2 = v2`, with `k1, k2` a prefix of the table's storage key that covers its distribution.
+/// `SELECT columns FROM relation WHERE k1 = v1 AND k2 = v2`, with `k1, k2` a prefix of the table's
+/// storage key that covers its distribution.
 #[derive(Clone, Debug, PartialEq)]
 pub struct KeyLookup {
     /// A table or materialized view.
     pub relation: ObjectId,
-    /// Values of the first key columns of its `TableDesc`, each of the column's type. A NULL value means: no rows.
+    /// Values of the first key columns of its `TableDesc`, each of the column's type. A NULL value
+    /// means: no rows.
     pub key: Vec<LookupValue>,
     /// Whether `key` is the whole key: at most one row.
     pub whole_key: bool,
@@ -491,9 +507,10 @@ pub struct DmlStatement {
     pub relation: ObjectId,
     /// Which statement.
     pub kind: DmlKind,
-    /// INSERT: the new rows, all columns in storage order but the hidden row id. DELETE: the stored rows, hidden columns included.
-    /// UPDATE: the stored rows, and after them the new ones in the same row (so twice as many columns). Types are those of the table;
-    /// the writer checks NOT NULL (`Relation::columns`).
+    /// INSERT: the new rows, all columns in storage order but the hidden row id. DELETE: the stored
+    /// rows, hidden columns included. UPDATE: the stored rows, and after them the new ones in the
+    /// same row (so twice as many columns). Types are those of the table; the writer checks NOT
+    /// NULL (`Relation::columns`).
     pub rows: BoundQuery,
     /// Types of `$1`, `$2`, ...
     pub parameters: Vec<DataType>,
@@ -513,7 +530,8 @@ pub struct DmlStatement {
     pub numbered: Vec<(usize, ObjectId)>,
 }
 
-/// Rows from one key or from no table: expressions over the columns that were read, and then the parameters.
+/// Rows from one key or from no table: expressions over the columns that were read, and then the
+/// parameters.
 #[derive(Clone, Debug)]
 pub struct FastPathRows {
     /// `None`: there is one row, without columns.
@@ -522,7 +540,8 @@ pub struct FastPathRows {
     pub exprs: Arc<[CompiledExpr]>,
 }
 
-/// ON CONFLICT. Expressions are over the stored row, the new one, and the parameters: all columns of the relation twice, then one for each parameter.
+/// ON CONFLICT. Expressions are over the stored row, the new one, and the parameters: all columns
+/// of the relation twice, then one for each parameter.
 #[derive(Clone, Debug)]
 pub struct ConflictClause {
     /// The keys on which rows conflict: unique indexes, and the table itself for its primary key.

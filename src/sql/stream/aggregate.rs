@@ -221,7 +221,8 @@ fn masks(sets: &GroupingSet, place: impl Fn(&Logical) -> Option<usize>) -> Resul
     lists.into_iter().map(mask).collect()
 }
 
-/// One aggregate over all grouping sets, tagged by set ID. The empty set has a row even for empty input, so it is aggregated separately.
+/// One aggregate over all grouping sets, tagged by set ID. The empty set has a row even for empty
+/// input, so it is aggregated separately.
 fn grouping_sets(
     input: StreamPlan,
     groups: usize,
@@ -347,8 +348,9 @@ fn over_group(
     Ok(Expr { bytes, text, data_type: field.data_type().clone(), nullable: true })
 }
 
-/// An aggregate over an input that begins with the group columns; inserts the exchange that it needs. `constants` are group columns that are
-/// the same in all rows, so of no use in keys; `outputs` are the fields of the calls.
+/// An aggregate over an input that begins with the group columns; inserts the exchange that it
+/// needs. `constants` are group columns that are the same in all rows, so of no use in keys;
+/// `outputs` are the fields of the calls.
 pub(crate) fn agg_plan(
     input: StreamPlan,
     groups: usize,
@@ -379,7 +381,8 @@ pub(crate) fn agg_plan(
         RowDistribution::Hash((0..first.len()).collect())
     };
     let place = |g: usize| group.iter().position(|x| *x == g).expect("every group column is there");
-    // A join on `l.a = r.x AND l.b = r.x` is distributed by `x, x`, so there may be more columns than groups.
+    // A join on `l.a = r.x AND l.b = r.x` is distributed by `x, x`, so there may be more columns
+    // than groups.
     let back: Vec<usize> = (0..groups).map(place).chain(group.len()..schema.len()).collect();
     let key = Some(telling.into_iter().map(place).collect());
     let plan = StreamPlan {
@@ -499,7 +502,8 @@ fn call(function: &AggregateFunction, below: &mut AggProjection<'_>) -> Result<S
     Ok(StreamAggCall { function: kind, argument, distinct, filter })
 }
 
-/// Strips widening casts from a sum's argument. Its state is exact for any type, so they only cost time.
+/// Strips widening casts from a sum's argument. Its state is exact for any type, so they only cost
+/// time.
 fn narrowest<'e>(argument: &'e Logical, schema: &DFSchema) -> &'e Logical {
     let is_exact = |t: &DataType| {
         t.is_integer() || matches!(t, DataType::Decimal128(..) | DataType::Decimal256(..))

@@ -1,5 +1,6 @@
-//! What an operator of the stream plan says of itself. Each implementation stands beside its operator; relational ones that are only a
-//! variant of [`StreamOp`] are handled where they are used.
+//! What an operator of the stream plan says of itself. Each implementation stands beside its
+//! operator; relational ones that are only a variant of [`StreamOp`] are handled where they are
+//! used.
 
 use super::plan::{StreamOp, StreamPlan};
 use super::time::bounds::{ColumnBounds, StateBound};

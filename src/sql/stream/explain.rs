@@ -1,4 +1,5 @@
-//! EXPLAIN: the logical plan, the stream plan with keys and distribution, the fragments with their state tables.
+//! EXPLAIN: the logical plan, the stream plan with keys and distribution, the fragments with their
+//! state tables.
 
 use super::aggregate::call_name;
 use super::estimates::{job_estimates, query_estimates};
@@ -80,7 +81,10 @@ pub(crate) fn bind_explain(
         }
         _ => {
             return Err(Error::unsupported("EXPLAIN of this statement is not supported")
-                .with_hint("Use EXPLAIN with SELECT, INSERT, UPDATE, DELETE, EXECUTE, or CREATE TABLE, MATERIALIZED VIEW or SINK."));
+                .with_hint(
+                    "Use EXPLAIN with SELECT, INSERT, UPDATE, DELETE, EXECUTE, or CREATE TABLE, \
+                     MATERIALIZED VIEW or SINK.",
+                ));
         }
     }
     Ok(BoundStatement::Explain { lines, json })

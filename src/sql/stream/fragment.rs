@@ -1,7 +1,8 @@
 //! From the tree to fragments, edges and state tables.
 //!
-//! A fragment begins at a source, a backfill, an exchange, a union or a join and goes on while operators are linear. Numbers count from 1
-//! within the graph; the materialised table has [`MAIN_TABLE`], the errors table [`ERRORS_TABLE`].
+//! A fragment begins at a source, a backfill, an exchange, a union or a join and goes on while
+//! operators are linear. Numbers count from 1 within the graph; the materialised table has
+//! [`MAIN_TABLE`], the errors table [`ERRORS_TABLE`].
 
 use super::ordered::{PartitionOrder, TopOp};
 use super::plan::{HashJoinOp, RowDistribution, StreamOp, StreamPlan, column_expr};
@@ -60,9 +61,11 @@ pub(crate) struct GraphBuilder {
     pub expiries: Vec<StateExpiry>,
     /// The fragments of inputs that were built first, by the origins of their watermarks.
     pub origins: BTreeMap<u32, FragmentId>,
-    /// Whether aggregates may have two phases and share their state: every node must know the plans of a recent codec.
+    /// Whether aggregates may have two phases and share their state: every node must know the plans
+    /// of a recent codec.
     pub shares_work: bool,
-    /// The aggregates that occur several times, by [`super::sharing::fingerprint`], and the fragment of each once it is built.
+    /// The aggregates that occur several times, by [`super::sharing::fingerprint`], and the
+    /// fragment of each once it is built.
     pub repeated: BTreeMap<String, Option<FragmentId>>,
 }
 
@@ -103,7 +106,8 @@ impl GraphBuilder {
         OperatorId(self.number(2))
     }
 
-    /// A state table. `key` has column positions, of which the first `distribution` are the distribution key.
+    /// A state table. `key` has column positions, of which the first `distribution` are the
+    /// distribution key.
     pub(crate) fn table(
         &mut self,
         what: &str,

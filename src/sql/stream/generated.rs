@@ -1,4 +1,5 @@
-//! The type modifiers and NOT NULL of generated columns, for rows that a connector reads. No statement checks those rows.
+//! The type modifiers and NOT NULL of generated columns, for rows that a connector reads. No
+//! statement checks those rows.
 
 use super::lower::filter_plan;
 use super::plan::StreamPlan;
@@ -26,7 +27,8 @@ fn value_schema(data_type: &DataType) -> Result<DFSchema> {
         .map_err(from_datafusion)
 }
 
-/// A generated value with the length or precision of its column. It fails for a text that is too long.
+/// A generated value with the length or precision of its column. It fails for a text that is too
+/// long.
 pub(crate) fn fitted(
     catalog: &Catalog,
     relation: &Relation,
@@ -80,7 +82,8 @@ pub(crate) fn fitted(
     Ok(replaced.map_err(from_datafusion)?.data)
 }
 
-/// The same for a plan. A running table that stores the column without its modifier goes on so: its keys must stay the same.
+/// The same for a plan. A running table that stores the column without its modifier goes on so: its
+/// keys must stay the same.
 pub(super) fn planned(
     catalog: &Catalog,
     relation: &Relation,
@@ -106,7 +109,8 @@ pub(super) fn planned(
     })
 }
 
-/// The generated columns in which a connector's rows cannot have NULL. Its plan has one filter for each.
+/// The generated columns in which a connector's rows cannot have NULL. Its plan has one filter for
+/// each.
 pub fn required_generated<'a>(catalog: &Catalog, relation: &'a Relation) -> Vec<&'a ColumnDef> {
     let is_checked = catalog.codec >= GENERATED_CHECKS
         && relation.spec.as_ref().is_some_and(|spec| !spec.is_pushed());
@@ -119,7 +123,8 @@ pub fn required_generated<'a>(catalog: &Catalog, relation: &'a Relation) -> Vec<
         .collect()
 }
 
-/// The predicates of those filters. Each fails for a NULL, which drops the row with an error record.
+/// The predicates of those filters. Each fails for a NULL, which drops the row with an error
+/// record.
 pub(super) fn null_checks(
     catalog: &Catalog,
     relation: &Relation,

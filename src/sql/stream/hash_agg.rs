@@ -1,4 +1,5 @@
-//! The operators and state tables of a hash aggregate. One that keeps no values runs in two phases, of which the first is before its exchange.
+//! The operators and state tables of a hash aggregate. One that keeps no values runs in two phases,
+//! of which the first is before its exchange.
 
 use super::fragment::{GraphBuilder, OpenFragment, UpstreamFragment, dispatch};
 use super::panes::PanePlan;
@@ -89,7 +90,8 @@ impl GraphBuilder {
         Ok(open)
     }
 
-    /// The table for the values of the call that follows those `before`, if it keeps them: an earlier call's or a new one.
+    /// The table for the values of the call that follows those `before`, if it keeps them: an
+    /// earlier call's or a new one.
     fn values_table(
         &mut self,
         input: &StreamPlan,

@@ -1,7 +1,9 @@
-//! Joins that read an existing index instead of keeping a copy of their input. See [`IndexJoinNode`] for how they run.
+//! Joins that read an existing index instead of keeping a copy of their input. See
+//! [`IndexJoinNode`] for how they run.
 //!
-//! An input qualifies if it is a table or view behind filters and projections, and an index has exactly the join columns. Where one input does, the other
-//! may be found by its primary key. A table that is far larger than the other input is found by its primary key, or a prefix of it.
+//! An input qualifies if it is a table or view behind filters and projections, and an index has
+//! exactly the join columns. Where one input does, the other may be found by its primary key. A
+//! table that is far larger than the other input is found by its primary key, or a prefix of it.
 
 use super::description::StreamOpDescription;
 use super::explain::names;
@@ -46,7 +48,8 @@ pub(crate) struct IndexJoinOp {
     pub streamed: Option<SharedInput>,
 }
 
-/// The scan below filters and projections, those as operators, and where some of their output columns are in the scan's.
+/// The scan below filters and projections, those as operators, and where some of their output
+/// columns are in the scan's.
 type ScanChain<'p> =
     (&'p StreamPlan, Vec<(OperatorKind, Arc<arrow::datatypes::Schema>)>, Vec<usize>);
 
@@ -222,7 +225,8 @@ impl StreamPlanner<'_> {
 }
 
 impl IndexJoinOp {
-    /// The half that looks up side `stored`, whose key has the join's keys in `order`. Its edges are filled in later.
+    /// The half that looks up side `stored`, whose key has the join's keys in `order`. Its edges
+    /// are filled in later.
     fn half(
         &self,
         streamed: &IndexJoinSide,

@@ -1,4 +1,5 @@
-//! Joins: equality on keys, with further conditions; without an equality all rows have one key, and so one shard.
+//! Joins: equality on keys, with further conditions; without an equality all rows have one key, and
+//! so one shard.
 
 use super::aggregate::{AggStrategy, agg_plan};
 use super::description::StreamOpDescription;
@@ -139,7 +140,8 @@ impl StreamPlanner<'_> {
         Ok(plan)
     }
 
-    /// Semi, anti and mark joins. Without a residual, the right side is reduced to its distinct keys.
+    /// Semi, anti and mark joins. Without a residual, the right side is reduced to its distinct
+    /// keys.
     fn one_sided(&mut self, join: &Join, kind: JoinKind, need_key: bool) -> Result<StreamPlan> {
         let join = &one_sided_conditions_below(join, kind)?;
         let (left, mut right) = self.sides(join, false)?;
@@ -180,7 +182,8 @@ impl StreamPlanner<'_> {
     }
 }
 
-/// Pushes single-side conditions down as filters: always to the right side, and to the left unless the join keeps unmatched rows.
+/// Pushes single-side conditions down as filters: always to the right side, and to the left unless
+/// the join keeps unmatched rows.
 fn one_sided_conditions_below(join: &Join, kind: JoinKind) -> Result<Join> {
     let mut join = join.clone();
     let Some(filter) = join.filter.take() else { return Ok(join) };
@@ -265,7 +268,8 @@ fn joined_key(kind: JoinKind, left: &KeyedInput, right: &KeyedInput) -> Option<V
     // A side with at most one row for each join key repeats no row of the other side.
     let right_unique = rk.iter().all(|k| right.keys.contains(k));
     let left_unique = lk.iter().all(|k| left.keys.contains(k));
-    // A row whose key is NULL throughout looks like a missing one: both sides may have such a row without a match.
+    // A row whose key is NULL throughout looks like a missing one: both sides may have such a row
+    // without a match.
     let may_be_null =
         |side: &KeyedInput, key: &[usize]| key.iter().all(|k| side.plan.schema[*k].is_nullable());
     if kind == JoinKind::Full && may_be_null(left, lk) && may_be_null(right, rk) {
@@ -307,7 +311,8 @@ fn residual(filter: &Logical, join: &Join, visible: usize, width: usize) -> Resu
     })
 }
 
-/// The join over inputs partitioned by their keys. `output` and `key` are positions in left columns followed by right columns.
+/// The join over inputs partitioned by their keys. `output` and `key` are positions in left columns
+/// followed by right columns.
 #[allow(clippy::too_many_arguments)]
 fn join_plan(
     left: KeyedInput,

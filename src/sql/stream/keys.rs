@@ -17,7 +17,8 @@ pub(crate) fn distribution(columns: &[ColumnDef], key: &[usize]) -> Vec<usize> {
         .collect()
 }
 
-/// How many columns of its key a table without DISTRIBUTED BY is distributed by. One keeps the rows of a key prefix together, and all of them rule out skew.
+/// How many columns of its key a table without DISTRIBUTED BY is distributed by. One keeps the rows
+/// of a key prefix together, and all of them rule out skew.
 ///
 /// A table that is altered or replaced keeps its distribution, on which its dependents rely.
 pub(super) fn distributed_columns(catalog: &Catalog, table: &Relation) -> usize {

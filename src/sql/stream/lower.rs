@@ -1,4 +1,5 @@
-//! From logical plans to stream plans: the linear operators and the leaves. What cannot be maintained is refused by name.
+//! From logical plans to stream plans: the linear operators and the leaves. What cannot be
+//! maintained is refused by name.
 
 use super::aggregate::{AggStrategy, agg_plan};
 use super::generated::without_nulls;
@@ -46,7 +47,8 @@ pub(crate) struct StreamPlanner<'a> {
     pub estimator: Option<&'a eddyline_expr::cost::CardinalityEstimator<'a>>,
     /// Of the operators so far; `None`: unknown.
     pub state: Option<super::estimates::StateEstimate>,
-    /// The nodes that call functions in other languages, with their plans. One that occurs again gets the same plan.
+    /// The nodes that call functions in other languages, with their plans. One that occurs again
+    /// gets the same plan.
     pub shared: Vec<(LogicalPlan, StreamPlan)>,
 }
 
@@ -133,7 +135,8 @@ impl StreamPlanner<'_> {
             LogicalPlan::Limit(limit) => {
                 self.limit(limit, need_key).and_then(|plan| self.closed(plan))
             }
-            // Every new row changes its whole session, so closing is left to the downstream operator, which has fewer rows.
+            // Every new row changes its whole session, so closing is left to the downstream
+            // operator, which has fewer rows.
             LogicalPlan::Window(window)
                 if window
                     .window_expr
@@ -476,24 +479,40 @@ fn check_except(expr: &Logical, allowed: &str) -> Result<()> {
         found = match e {
             Logical::ScalarFunction(f) if f.func.name() != allowed => {
                 let name = f.func.name();
-                let of_time = matches!(name, "now" | "current_date" | "current_time" | "current_timestamp");
+                let of_time =
+                    matches!(name, "now" | "current_date" | "current_time" | "current_timestamp");
                 if of_time {
-                    let instead = "A view can compare a column with it in WHERE or HAVING, as in ts > now() - INTERVAL '1 hour'.";
+                    let instead = "A view can compare a column with it in WHERE or HAVING, as in \
+                                   ts > now() - INTERVAL '1 hour'.";
                     Some(refused(&format!("{name}() outside a filter"), instead))
                 } else if embeddings::as_call(e).is_some() {
-                    let call = format!("{}() outside a select list", name.trim_start_matches("eddy_"));
+                    let call =
+                        format!("{}() outside a select list", name.trim_start_matches("eddy_"));
                     Some(refused(&call, "Compute it in the select list of a subquery."))
                 } else if name == PROCTIME {
-                    Some(refused("proctime()", "Give the source or table a generated column: seen_at timestamptz AS proctime()."))
+                    Some(refused(
+                        "proctime()",
+                        "Give the source or table a generated column: seen_at timestamptz AS \
+                         proctime().",
+                    ))
                 } else if f.func.signature().volatility == Volatility::Volatile {
-                    Some(refused(&format!("the volatile function {name}()"), "Compute it when you select from the view."))
+                    Some(refused(
+                        &format!("the volatile function {name}()"),
+                        "Compute it when you select from the view.",
+                    ))
                 } else {
                     None
                 }
             }
-            Logical::WindowFunction(_) => Some(refused("a window function inside an expression", "Compute it in a subquery.")),
-            Logical::Placeholder(p) => Some(refused(&format!("the parameter {}", p.id), "Write the value itself.")),
-            Logical::Unnest(_) => Some(refused("unnest() inside an expression", "Write it in FROM.")),
+            Logical::WindowFunction(_) => {
+                Some(refused("a window function inside an expression", "Compute it in a subquery."))
+            }
+            Logical::Placeholder(p) => {
+                Some(refused(&format!("the parameter {}", p.id), "Write the value itself."))
+            }
+            Logical::Unnest(_) => {
+                Some(refused("unnest() inside an expression", "Write it in FROM."))
+            }
             _ => None,
         };
         Ok(if found.is_some() { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })

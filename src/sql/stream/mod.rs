@@ -1,10 +1,14 @@
 //! The stream planner: from a query to the fragments that keep its result up to date.
 //!
-//! Reading order: [`optimize`] (DataFusion's rules that we want), [`plan`] (our operators as a tree, with keys and distribution),
-//! [`lower`], [`aggregate`], [`ordered`], [`join`] and [`recursion`] (from logical plans to that tree), [`fragment`] (from the tree to fragments, edges and state
-//! tables), [`table`] (the job of a base table), [`sink`] (that of a sink), [`time`] (watermarks and what uses them), `models` (vector indexes, embeddings, history), `functions` (those in other languages), [`explain`].
+//! Reading order: [`optimize`] (DataFusion's rules that we want), [`plan`] (our operators as a
+//! tree, with keys and distribution), [`lower`], [`aggregate`], [`ordered`], [`join`] and
+//! [`recursion`] (from logical plans to that tree), [`fragment`] (from the tree to fragments, edges
+//! and state tables), [`table`] (the job of a base table), [`sink`] (that of a sink), [`time`]
+//! (watermarks and what uses them), `models` (vector indexes, embeddings, history), `functions`
+//! (those in other languages), [`explain`].
 //!
-//! Invariant of the tree: a node's columns begin with those of the logical plan that it stands for, in order; hidden key columns follow.
+//! Invariant of the tree: a node's columns begin with those of the logical plan that it stands for,
+//! in order; hidden key columns follow.
 
 pub(crate) mod aggregate;
 pub(crate) mod cdc;

@@ -1,4 +1,5 @@
-//! Plans of the operators that serve models: vector indexes, model calls and the history of a relation.
+//! Plans of the operators that serve models: vector indexes, model calls and the history of a
+//! relation.
 
 use super::description::StreamOpDescription;
 use super::fragment::{GraphBuilder, OpenFragment, PlannedJob, view_job};
@@ -101,7 +102,8 @@ pub(super) fn plan_index(
     view_job(tree, &names, index, 0)
 }
 
-/// All versions of the rows of a scan that has all columns: those `wanted` of them and of the period, then the key.
+/// All versions of the rows of a scan that has all columns: those `wanted` of them and of the
+/// period, then the key.
 pub(super) fn history(rows: StreamPlan, mut wanted: Vec<usize>) -> Result<StreamPlan> {
     let keyless = || {
         Error::unsupported("history() of a view whose rows may repeat is not supported")
@@ -113,8 +115,8 @@ pub(super) fn history(rows: StreamPlan, mut wanted: Vec<usize>) -> Result<Stream
         .select(wanted))
 }
 
-/// Computes the model calls in some expressions below them, and makes the expressions read those columns.
-/// Returns the plan with the names of its columns.
+/// Computes the model calls in some expressions below them, and makes the expressions read those
+/// columns. Returns the plan with the names of its columns.
 pub(super) fn embed(
     mut input: StreamPlan,
     schema: &DFSchema,
@@ -126,11 +128,13 @@ pub(super) fn embed(
     let mut calls = ModelCalls::default();
     // Each call adds a column for its text and one for its result.
     let result = |at: usize| column(width + 2 * at + 1);
-    // The conditions under which a call's result is final: its own, and those of the calls that it reads.
+    // The conditions under which a call's result is final: its own, and those of the calls that it
+    // reads.
     let mut arrivals: BTreeMap<usize, Vec<Logical>> = BTreeMap::new();
     let mut replace = |call: Logical, conditions: &[Logical]| {
         let (mut awaited, mut settled) = (Vec::new(), Vec::new());
-        // A pending result is NULL, which must neither decide a condition nor become part of a text.
+        // A pending result is NULL, which must neither decide a condition nor become part of a
+        // text.
         for (position, expr) in
             conditions.iter().chain(as_call(&call).map(|[_, text]| text)).enumerate()
         {

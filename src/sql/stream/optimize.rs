@@ -1,4 +1,5 @@
-//! The logical optimizer rules for stream plans: those that simplify plans and do not assume batch execution.
+//! The logical optimizer rules for stream plans: those that simplify plans and do not assume batch
+//! execution.
 
 use datafusion::common::alias::AliasGenerator;
 use datafusion::common::config::ConfigOptions;
@@ -38,7 +39,8 @@ pub(crate) fn with_join_order(
         aliases: Arc::new(AliasGenerator::new()),
         options: registry::session_state().config_options().clone(),
     };
-    // Gives window frames and the limits of decorrelated subqueries their types, as the batch engine does.
+    // Gives window frames and the limits of decorrelated subqueries their types, as the batch
+    // engine does.
     let plan = datafusion::optimizer::Analyzer::new().execute_and_check(
         plan,
         &config.options,

@@ -1,6 +1,7 @@
 //! ORDER BY ... LIMIT, DISTINCT ON, window functions: rows in order within partitions.
 //!
-//! `row_number() OVER (...) <= n` (also rank and dense_rank) becomes a partitioned top-N, the operator that also implements LIMIT.
+//! `row_number() OVER (...) <= n` (also rank and dense_rank) becomes a partitioned top-N, the
+//! operator that also implements LIMIT.
 
 use super::description::StreamOpDescription;
 use super::explain::{names, order};
@@ -200,7 +201,8 @@ impl StreamPlanner<'_> {
         {
             return self.as_of(window, &calls);
         }
-        // Arguments are projected first, so an error gives NULL for its row and does not fail the partition.
+        // Arguments are projected first, so an error gives NULL for its row and does not fail the
+        // partition.
         let inputs = calls.iter().flat_map(|c| c.args.iter().chain(c.filter.as_deref()));
         let inputs: Vec<Logical> =
             inputs.filter(|e| !matches!(e, Logical::Literal(..))).cloned().collect();
@@ -263,7 +265,8 @@ impl StreamPlanner<'_> {
         Ok(plan.select(columns))
     }
 
-    /// With EMIT ON WINDOW CLOSE, a row that looks `n` rows ahead is final when the watermark has passed the last of them. One more call gives that time.
+    /// With EMIT ON WINDOW CLOSE, a row that looks `n` rows ahead is final when the watermark has
+    /// passed the last of them. One more call gives that time.
     fn window_plan(
         &self,
         PartitionedInput { mut plan, rows }: PartitionedInput,
@@ -314,7 +317,8 @@ impl StreamPlanner<'_> {
         })
     }
 
-    /// The calls of `eddy_asof` that the binder made of one join. Its right rows, which the filter above drops, are not emitted.
+    /// The calls of `eddy_asof` that the binder made of one join. Its right rows, which the filter
+    /// above drops, are not emitted.
     fn as_of(&mut self, window: &Window, calls: &[&WindowFunctionParams]) -> Result<StreamPlan> {
         let (schema, malformed) =
             (window.input.schema(), || Error::internal("malformed ASOF JOIN"));
@@ -424,7 +428,8 @@ fn rank_of(call: &Logical) -> Option<(RankFunction, &WindowFunction)> {
     Some((rank, function))
 }
 
-/// Matches a comparison (at most, at least or equal) of the column at `position` with a non-negative integer.
+/// Matches a comparison (at most, at least or equal) of the column at `position` with a
+/// non-negative integer.
 fn bound(condition: &Logical, schema: &DFSchema, position: usize) -> Option<(Operator, u64)> {
     let Logical::BinaryExpr(BinaryExpr { left, op, right }) = condition else { return None };
     let is_rank = |e: &Logical| {

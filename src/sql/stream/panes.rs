@@ -1,4 +1,5 @@
-//! HOP windows by shared panes (Li et al. 2005): rows are summed up by the largest span that no window bound cuts, and only the sums are copied to each window.
+//! HOP windows by shared panes (Li et al. 2005): rows are summed up by the largest span that no
+//! window bound cuts, and only the sums are copied to each window.
 
 use super::plan::{StreamAggCall, StreamOp, StreamPlan, column_expr};
 use super::time::monotone::fixed_length;
@@ -133,7 +134,8 @@ fn projection(columns: Vec<(Logical, Field)>) -> Result<PaneStage> {
 }
 
 impl<'p> PanePlan<'p> {
-    /// The plan for state rows with these `fields`, if `rows` come from a HOP of fixed lengths and no call reads the window.
+    /// The plan for state rows with these `fields`, if `rows` come from a HOP of fixed lengths and
+    /// no call reads the window.
     pub(super) fn of(
         rows: &'p StreamPlan,
         group: &[usize],

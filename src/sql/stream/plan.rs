@@ -32,7 +32,8 @@ pub(crate) struct StreamPlan {
     pub op: StreamOp,
     pub inputs: Vec<StreamPlan>,
     pub schema: Vec<Field>,
-    /// Columns whose values are unique among the rows; `None`: rows may repeat. `Some([])`: at most one row.
+    /// Columns whose values are unique among the rows; `None`: rows may repeat. `Some([])`: at most
+    /// one row.
     pub key: Option<Vec<usize>>,
     pub append_only: bool,
     pub dist: RowDistribution,
@@ -100,7 +101,8 @@ pub(crate) enum StreamOp {
     Recursive {
         name: String,
     },
-    /// The rows of the first input and what the steps make of them. Each further input is for the next join among the steps.
+    /// The rows of the first input and what the steps make of them. Each further input is for the
+    /// next join among the steps.
     Recursion {
         distinct: bool,
         steps: Vec<RecursiveStep>,

@@ -1,4 +1,5 @@
-//! WITH RECURSIVE. The recursive term reads the result once, so it is a chain of linear operators and joins with non-recursive inputs.
+//! WITH RECURSIVE. The recursive term reads the result once, so it is a chain of linear operators
+//! and joins with non-recursive inputs.
 
 use super::lower::{StreamPlanner, refused};
 use super::plan::{HashJoinOp, RowDistribution, StreamOp, StreamPlan, column_expr};

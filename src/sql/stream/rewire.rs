@@ -93,7 +93,8 @@ pub struct InputRewirer<'a> {
 }
 
 impl InputRewirer<'_> {
-    /// Succeeds if the replacement has all that the plan may rely on: types, key, distribution, watermarks and the lack of retractions.
+    /// Succeeds if the replacement has all that the plan may rely on: types, key, distribution,
+    /// watermarks and the lack of retractions.
     pub fn rewire(&self, graph: &mut FragmentGraph) -> RewireResult<()> {
         let Self { old, new, .. } = self;
         self.check_index()?;
@@ -295,7 +296,8 @@ fn needs_distribution(scan: &Fragment, edges: &[Edge]) -> bool {
     scan.chain.iter().any(|node| !node.kind.tables().is_empty()) || edges.iter().any(keeps_shards)
 }
 
-/// Whether two plans compute the same in the same way, whatever their columns are called and whether those are declared nullable.
+/// Whether two plans compute the same in the same way, whatever their columns are called and
+/// whether those are declared nullable.
 pub fn is_same_plan(a: &FragmentGraph, b: &FragmentGraph) -> bool {
     static LABELS: LazyLock<Regex> = LazyLock::new(|| {
         Regex::new(r#"\b(name|text): "(\\.|[^"\\])*"|, nullable: (true|false)"#)

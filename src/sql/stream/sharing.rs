@@ -1,12 +1,14 @@
-//! An aggregate that a query computes several times, as with a WITH query that is read twice, is built once and feeds all its readers.
-//! So is a call of a function in another language, whose results may differ each time.
+//! An aggregate that a query computes several times, as with a WITH query that is read twice, is
+//! built once and feeds all its readers. So is a call of a function in another language, whose
+//! results may differ each time.
 
 use super::fragment::GraphBuilder;
 use super::plan::{StreamOp, StreamPlan};
 use eddyline_types::{FragmentId, Result};
 use std::collections::BTreeMap;
 
-/// Equal for plans that emit the same rows on the same shards, whatever their columns are called. `None` for plans that are not compared.
+/// Equal for plans that emit the same rows on the same shards, whatever their columns are called.
+/// `None` for plans that are not compared.
 pub(super) fn fingerprint(plan: &StreamPlan) -> Option<String> {
     let own = match &plan.op {
         StreamOp::FunctionCall(op) => return Some(format!("call {}", op.number)),

@@ -1,6 +1,7 @@
 //! The job of a sink: the query, gathered on one shard, and the sink log.
 //!
-//! A keyed target needs at most one row per key. If the plan cannot prove that, the first row of each key is taken.
+//! A keyed target needs at most one row per key. If the plan cannot prove that, the first row of
+//! each key is taken.
 
 use super::fragment::{GraphBuilder, PlannedJob};
 use super::plan::{RowDistribution, StreamPlan};
@@ -151,7 +152,8 @@ impl<'a> SinkPlanner<'a> {
                     "the sink can only append, and rows of this query change",
                 );
                 return Err(error.with_hint(
-                    "Give it all columns of the table's PRIMARY KEY, or add force_append_only = 'true' to insert every new version.",
+                    "Give it all columns of the table's PRIMARY KEY, or add force_append_only = \
+                     'true' to insert every new version.",
                 ));
             }
             (_, false) if self.spec.has_native_format() => {
@@ -159,7 +161,10 @@ impl<'a> SinkPlanner<'a> {
                     SqlState::INVALID_PARAMETER_VALUE,
                     "the sink can only append, and rows of this query change",
                 );
-                return Err(error.with_hint("Use type = 'upsert', or force_append_only = 'true' to append every new version."));
+                return Err(error.with_hint(
+                    "Use type = 'upsert', or force_append_only = 'true' to append every new \
+                     version.",
+                ));
             }
             (_, false) => {
                 let error = Error::user(
@@ -167,7 +172,8 @@ impl<'a> SinkPlanner<'a> {
                     "FORMAT PLAIN accepts new rows only, but the query is not append-only",
                 );
                 return Err(error.with_hint(
-                    "Use FORMAT UPSERT or DEBEZIUM, or force_append_only = 'true' to send updates as inserts and drop deletes.",
+                    "Use FORMAT UPSERT or DEBEZIUM, or force_append_only = 'true' to send updates \
+                     as inserts and drop deletes.",
                 ));
             }
         };

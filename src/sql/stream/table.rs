@@ -176,7 +176,8 @@ pub fn column_default(
     encode_expr(&stored_expr(text, &DFSchema::empty(), column, catalog, false)?, &DFSchema::empty())
 }
 
-/// The value that ADD COLUMN gave to existing rows, as an array of one; `None` if it cannot be computed again.
+/// The value that ADD COLUMN gave to existing rows, as an array of one; `None` if it cannot be
+/// computed again.
 pub fn missing_value(catalog: &Catalog, column: &ColumnDef) -> Option<arrow::array::ArrayRef> {
     let expr =
         stored_expr(column.missing_value.as_deref()?, &DFSchema::empty(), column, catalog, false)
@@ -184,7 +185,8 @@ pub fn missing_value(catalog: &Catalog, column: &ColumnDef) -> Option<arrow::arr
     evaluate_once(&expr, Volatility::Immutable)
 }
 
-/// An expression without columns as an array of one; `None` if it fails or is more volatile than allowed.
+/// An expression without columns as an array of one; `None` if it fails or is more volatile than
+/// allowed.
 pub(crate) fn evaluate_once(expr: &Logical, allowed: Volatility) -> Option<arrow::array::ArrayRef> {
     if expr.has(|part| matches!(part, Logical::ScalarFunction(call) if call.func.signature().volatility > allowed)) {
         return None;
@@ -245,7 +247,8 @@ pub(crate) fn standalone(
     Binder::new(&parsed, &context, &[], streaming).standalone(expr, schema, Some(column))
 }
 
-/// The job of a table: what INSERT sends and what its connector reads, spread by the key, into the table.
+/// The job of a table: what INSERT sends and what its connector reads, spread by the key, into the
+/// table.
 pub(crate) fn plan_table(binder: &Binder<'_>, relation: &Relation) -> Result<FragmentGraph> {
     replan_table(binder.context.catalog, relation)
 }
@@ -341,7 +344,8 @@ pub(crate) fn table_graph(
     Ok(graph)
 }
 
-/// The job of an index. It stores every column as nullable, so it can stay when its table drops NOT NULL or a column.
+/// The job of an index. It stores every column as nullable, so it can stay when its table drops NOT
+/// NULL or a column.
 pub(crate) fn plan_index(
     index: &Relation,
     table: &Arc<Relation>,

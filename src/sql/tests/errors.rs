@@ -37,7 +37,8 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     (
         "SELECT name, count(*) FROM users GROUP BY age",
         "42803",
-        "column \"users.name\" must appear in the GROUP BY clause or be used in an aggregate function",
+        "column \"users.name\" must appear in the GROUP BY clause or be used in an aggregate \
+         function",
         "name",
     ),
     (
@@ -170,7 +171,8 @@ const CASES: &[(&str, &str, &str, &str)] = &[
         "",
     ),
     (
-        "CREATE MATERIALIZED VIEW v AS WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT min(i) + 1 FROM n) SELECT i FROM n",
+        "CREATE MATERIALIZED VIEW v AS WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT min(i) + \
+         1 FROM n) SELECT i FROM n",
         "42P19",
         "aggregate functions are not allowed in a recursive query's recursive term",
         "n(i)",
@@ -188,7 +190,8 @@ const CASES: &[(&str, &str, &str, &str)] = &[
         "",
     ),
     (
-        "CREATE MATERIALIZED VIEW v AS SELECT percentile_cont(2) WITHIN GROUP (ORDER BY id) FROM users",
+        "CREATE MATERIALIZED VIEW v AS SELECT percentile_cont(2) WITHIN GROUP (ORDER BY id) FROM \
+         users",
         "22003",
         "percentile value 2 is not between 0 and 1",
         "",
@@ -225,7 +228,8 @@ const CASES: &[(&str, &str, &str, &str)] = &[
         "",
     ),
     (
-        "CREATE SOURCE s (a INT) WITH (connector = 'kafka', properties.sasl.password = SECRET nope)",
+        "CREATE SOURCE s (a INT) WITH (connector = 'kafka', properties.sasl.password = SECRET \
+         nope)",
         "42704",
         "secret \"nope\" does not exist",
         "",
@@ -270,7 +274,8 @@ fn bad_statements_get_what_postgres_gives() {
             || (!at.is_empty() && !place.starts_with(at))
         {
             wrong.push(format!(
-                "{sql}\n   gives [{}] {} (detail {:?}) at \"{place}\"\n   not   [{code}] {message} at \"{at}\"",
+                "{sql}\n   gives [{}] {} (detail {:?}) at \"{place}\"\n   not   [{code}] \
+                 {message} at \"{at}\"",
                 error.sqlstate().0,
                 error.message(),
                 error.detail()
@@ -289,7 +294,8 @@ fn hints_name_what_was_meant() {
         ("SELECT coutn(*) FROM users", "Perhaps you meant \"count\"."),
         (
             "SELECT frobnicate(1)",
-            "No function matches the given name and argument types. You might need to add explicit type casts.",
+            "No function matches the given name and argument types. You might need to add \
+             explicit type casts.",
         ),
         ("DROP TABLE orders", "Use DROP ... CASCADE to drop the dependent objects too."),
         ("DROP TABLE per_user", "Use DROP MATERIALIZED VIEW to remove a materialized view."),
@@ -300,9 +306,15 @@ fn hints_name_what_was_meant() {
     let error = session.bind("DROP TABLE orders").unwrap_err();
     assert_eq!(
         error.detail(),
-        Some("materialized view per_user depends on table orders\nmaterialized view many depends on table orders\nmaterialized view many depends on materialized view per_user")
-            .filter(|d| Some(*d) == error.detail())
-            .or(Some("materialized view per_user depends on table orders\nmaterialized view many depends on materialized view per_user")),
+        Some(
+            "materialized view per_user depends on table orders\nmaterialized view many depends \
+             on table orders\nmaterialized view many depends on materialized view per_user"
+        )
+        .filter(|d| Some(*d) == error.detail())
+        .or(Some(
+            "materialized view per_user depends on table orders\nmaterialized view many depends \
+             on materialized view per_user"
+        )),
     );
 }
 

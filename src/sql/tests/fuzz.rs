@@ -99,12 +99,15 @@ const WORDS: &[&str] = &[
 ];
 
 const SEEDS: &[&str] = &[
-    "SELECT id, count(*) FROM users WHERE age > 3 GROUP BY id HAVING count(*) > 1 ORDER BY 1 LIMIT 3",
+    "SELECT id, count(*) FROM users WHERE age > 3 GROUP BY id HAVING count(*) > 1 ORDER BY 1 \
+     LIMIT 3",
     "CREATE MATERIALIZED VIEW v AS SELECT age, sum(id) FROM users GROUP BY age",
     "INSERT INTO users (id, name) VALUES (1, 'x'), ($1, $2) RETURNING id",
     "UPDATE users SET age = age + 1 WHERE id IN (SELECT id FROM users)",
-    "CREATE SOURCE s (a INT, b VARCHAR) WITH (connector = 'datagen', x.y = '1') FORMAT PLAIN ENCODE JSON (header = 'true')",
-    "SELECT CASE WHEN age > 3 THEN 'a' ELSE 'b' END, name::int, (SELECT max(id) FROM users) FROM users u LEFT JOIN users w ON u.id = w.age",
+    "CREATE SOURCE s (a INT, b VARCHAR) WITH (connector = 'datagen', x.y = '1') FORMAT PLAIN \
+     ENCODE JSON (header = 'true')",
+    "SELECT CASE WHEN age > 3 THEN 'a' ELSE 'b' END, name::int, (SELECT max(id) FROM users) FROM \
+     users u LEFT JOIN users w ON u.id = w.age",
     "COPY users (id, name) FROM STDIN WITH (FORMAT csv, HEADER true, DELIMITER ';')",
 ];
 

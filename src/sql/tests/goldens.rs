@@ -1,4 +1,5 @@
-//! Planner goldens: `planner/*.txt` hold statements, a line `----`, and what their EXPLAINs print. `BLESS=1` rewrites them.
+//! Planner goldens: `planner/*.txt` hold statements, a line `----`, and what their EXPLAINs print.
+//! `BLESS=1` rewrites them.
 
 use super::PlannerFixture;
 use crate::statement::BoundStatement;

@@ -1,4 +1,5 @@
-//! Tests of the front end as a whole: text in, bound statements and EXPLAIN out, over a catalog that the statements themselves build.
+//! Tests of the front end as a whole: text in, bound statements and EXPLAIN out, over a catalog
+//! that the statements themselves build.
 
 mod errors;
 mod fuzz;
@@ -124,7 +125,8 @@ impl PlannerFixture {
     }
 }
 
-/// Checks a graph's invariants: valid column positions, compilable expressions, matching edges and distribution keys.
+/// Checks a graph's invariants: valid column positions, compilable expressions, matching edges and
+/// distribution keys.
 pub(crate) fn check_graph(graph: &eddyline_protocol::FragmentGraph) {
     use eddyline_protocol::{Dispatch, EdgeFrom, FragmentHead, OperatorKind};
     let width = |from: &EdgeFrom| match from {

@@ -124,7 +124,8 @@ fn many_shapes_make_sound_graphs() {
     for query in [
         "SELECT * FROM a",
         "SELECT s, upper(s) AS u FROM a WHERE x > 3 AND s LIKE 'x%'",
-        "SELECT x + 1 AS y, count(*) FILTER (WHERE y > 3) AS n, avg(y) AS m FROM a GROUP BY x + 1 HAVING count(*) > 2",
+        "SELECT x + 1 AS y, count(*) FILTER (WHERE y > 3) AS n, avg(y) AS m FROM a GROUP BY x + 1 \
+         HAVING count(*) > 2",
         "SELECT count(*) AS n, sum(y) AS s, avg(x) AS m, bool_and(x > 3) AS b FROM a",
         "SELECT DISTINCT x, s FROM a",
         "SELECT a.s, h.w FROM a JOIN h ON a.x = h.x WHERE a.y > 10",
@@ -137,14 +138,17 @@ fn many_shapes_make_sound_graphs() {
         "SELECT a.id FROM a WHERE NOT EXISTS (SELECT 1 FROM b WHERE b.x = a.x)",
         "SELECT a.s FROM a WHERE a.y > (SELECT avg(z) FROM b)",
         "SELECT a.id, (SELECT sum(z) FROM b WHERE b.x = a.x) AS total FROM a",
-        "WITH t AS (SELECT x, count(*) AS n FROM a GROUP BY x) SELECT t1.x FROM t t1 JOIN t t2 ON t1.n = t2.n",
+        "WITH t AS (SELECT x, count(*) AS n FROM a GROUP BY x) SELECT t1.x FROM t t1 JOIN t t2 ON \
+         t1.n = t2.n",
         "SELECT date_trunc('day', TIMESTAMP '2020-01-01') AS d, x FROM a",
-        "SELECT coalesce(s, 'none') AS s, nullif(x, 0) AS x, CASE x WHEN 1 THEN 'one' ELSE 'many' END AS c FROM a",
+        "SELECT coalesce(s, 'none') AS s, nullif(x, 0) AS x, CASE x WHEN 1 THEN 'one' ELSE 'many' \
+         END AS c FROM a",
         "SELECT a.x FROM a JOIN b USING (x)",
         "SELECT count(*) AS n FROM a JOIN b ON a.x = b.x AND a.y = b.z JOIN h ON h.x = b.x",
         "SELECT sum(CASE WHEN x IS NULL THEN 1 ELSE 0 END) AS n, s FROM a GROUP BY s ORDER BY s",
         "SELECT w, count(*) AS n FROM dup GROUP BY w",
-        "SELECT x, CAST(y AS INT) AS i, CAST(v AS INT) AS j FROM a JOIN (SELECT x AS sx, v FROM src) q ON q.sx = a.x",
+        "SELECT x, CAST(y AS INT) AS i, CAST(v AS INT) AS j FROM a JOIN (SELECT x AS sx, v FROM \
+         src) q ON q.sx = a.x",
         "SELECT a.x, b.x AS bx FROM a JOIN b ON a.x = b.id AND a.x = b.x",
     ] {
         graph(query);

@@ -35,7 +35,8 @@ fn output_names_are_those_of_postgres() {
         ("SELECT id, id, users.id FROM users", vec!["id", "id", "id"]),
         ("SELECT CAST(age AS BIGINT), '1'::int, age::text FROM users", vec!["age", "int4", "age"]),
         (
-            "SELECT CASE WHEN age > 1 THEN 1 END, coalesce(age, 1), \"Lower\".x FROM (SELECT age, age AS x FROM users) \"Lower\"",
+            "SELECT CASE WHEN age > 1 THEN 1 END, coalesce(age, 1), \"Lower\".x FROM (SELECT age, \
+             age AS x FROM users) \"Lower\"",
             vec!["case", "coalesce", "x"],
         ),
         (
@@ -101,9 +102,9 @@ fn dml_gives_rows_in_storage_order() {
         d.rows.plan.schema().fields().iter().map(|f| f.data_type().clone()).collect::<Vec<_>>()
     };
     let users = vec![DataType::Int32, DataType::Utf8, DataType::Int32, DataType::Int32];
-    let insert = dml(
-        "INSERT INTO users (age, id) VALUES (1, 2), (NULL, 3) RETURNING *, id + 1 AS next, twice",
-    );
+    let insert =
+        dml("INSERT INTO users (age, id) VALUES (1, 2), (NULL, 3) RETURNING *, id + 1 AS next, \
+             twice");
     assert_eq!(insert.kind, DmlKind::Insert);
     assert_eq!(types(&insert), users);
     let returning = insert.returning.expect("RETURNING");

@@ -76,7 +76,8 @@ pub(super) fn from_inside(expr: Expr, outer: &DFSchema) -> DfResult<Expr> {
 /// The outer query, with the subqueries joined to it so far.
 pub(super) struct OuterQuery {
     pub plan: LogicalPlan,
-    /// The plan before those joins. It has at least the same rows and is cheaper for computing distinct outer values.
+    /// The plan before those joins. It has at least the same rows and is cheaper for computing
+    /// distinct outer values.
     pub first: LogicalPlan,
 }
 
@@ -93,8 +94,9 @@ impl OuterQuery {
 }
 
 impl Decorrelator {
-    /// Decorrelates a plan from `outer`. With `binding`, each outer row determines the values of all keys.
-    /// `exprs` are over the plan's columns and are decorrelated too, which may require such a binding.
+    /// Decorrelates a plan from `outer`. With `binding`, each outer row determines the values of
+    /// all keys. `exprs` are over the plan's columns and are decorrelated too, which may require
+    /// such a binding.
     pub(super) fn detach_with(
         &mut self,
         plan: LogicalPlan,

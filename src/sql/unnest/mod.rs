@@ -1,11 +1,13 @@
 //! Decorrelation: rewrites subqueries as joins, for both views and batch queries.
 //!
-//! Reading order: this file (finding subqueries), [`values`] (scalar, EXISTS and IN results), [`detach`] (removing outer references).
-//! [`pull`] pulls correlated predicates up into the join. Where that is impossible, [`push`] pushes the distinct outer values down,
-//! as in Neumann and Kemper, "Unnesting Arbitrary Queries", 2015.
+//! Reading order: this file (finding subqueries), [`values`] (scalar, EXISTS and IN results),
+//! [`detach`] (removing outer references).
+//! [`pull`] pulls correlated predicates up into the join. Where that is impossible, [`push`] pushes
+//! the distinct outer values down, as in Neumann and Kemper, "Unnesting Arbitrary Queries", 2015.
 //!
-//! Plans are rewritten bottom-up, so a subquery has no nested one when it is processed. References to queries further out remain until
-//! their level is reached. Columns are resolved by name, and generated names are unique.
+//! Plans are rewritten bottom-up, so a subquery has no nested one when it is processed. References
+//! to queries further out remain until their level is reached. Columns are resolved by name, and
+//! generated names are unique.
 
 mod detach;
 mod pull;
@@ -30,7 +32,8 @@ use std::sync::Arc;
 pub(crate) use ranked::{below_projection, last_rank};
 pub(crate) use shared::SharedSubplan;
 
-/// Removes all subqueries from a plan. With `keep_constants`, uncorrelated scalar subqueries remain and are executed first.
+/// Removes all subqueries from a plan. With `keep_constants`, uncorrelated scalar subqueries remain
+/// and are executed first.
 pub(crate) fn unnest(plan: LogicalPlan, keep_constants: bool) -> DfResult<LogicalPlan> {
     let decorrelator = |shares_volatile| Decorrelator {
         keep_constants,
@@ -50,7 +53,8 @@ pub(crate) fn unnest(plan: LogicalPlan, keep_constants: bool) -> DfResult<Logica
         }
     }
     let error = Error::unsupported(
-        "a volatile function in these correlated subqueries of a materialized view or sink is not supported",
+        "a volatile function in these correlated subqueries of a materialized view or sink is not \
+         supported",
     );
     Err(DataFusionError::External(Box::new(error.with_hint(
         "Declare it IMMUTABLE or STABLE, or call it in a materialized view of its own.",
@@ -70,7 +74,8 @@ struct Decorrelator {
     copied: usize,
 }
 
-/// Limit on copied plan nodes. A subquery may be copied three times at each level of nesting, which grows exponentially.
+/// Limit on copied plan nodes. A subquery may be copied three times at each level of nesting, which
+/// grows exponentially.
 const MAX_COPIED: usize = 5_000;
 
 fn unsupported(what: &str) -> DataFusionError {
@@ -252,7 +257,8 @@ impl Decorrelator {
         only(filtered(input.plan, rest)?, &shown)
     }
 
-    /// Subqueries in ON become a filter above an inner join. In other joins they are evaluated on the side that they reference.
+    /// Subqueries in ON become a filter above an inner join. In other joins they are evaluated on
+    /// the side that they reference.
     fn join_conditions(&mut self, join: Join) -> DfResult<LogicalPlan> {
         let shown = join.schema.columns();
         let equalities = join.on.into_iter().map(|(l, r)| l.eq(r));

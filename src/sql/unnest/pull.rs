@@ -106,7 +106,8 @@ impl Decorrelator {
         Ok(DetachedSubquery { plan, conditions: pulled })
     }
 
-    /// Rewrites a condition over newly named columns: one for a whole uncorrelated side of a comparison, otherwise one per column.
+    /// Rewrites a condition over newly named columns: one for a whole uncorrelated side of a
+    /// comparison, otherwise one per column.
     fn expose(&mut self, condition: Expr, exposed: &mut Vec<(Expr, String)>) -> DfResult<Expr> {
         let mut named = |expr: Expr| {
             let known = exposed.iter().find(|(e, _)| *e == expr).map(|(_, name)| name.clone());

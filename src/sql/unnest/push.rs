@@ -1,4 +1,5 @@
-//! Pushes the distinct outer values (the domain) down into a subquery. Each operator on the way is then evaluated per value.
+//! Pushes the distinct outer values (the domain) down into a subquery. Each operator on the way is
+//! then evaluated per value.
 
 use super::detach::{DetachedSubquery, OuterQuery};
 use super::pull::rejoined;
@@ -206,7 +207,8 @@ impl Decorrelator {
         }
     }
 
-    /// One recursion for all values: the work table has them too, and each step goes on from the rows of its own value.
+    /// One recursion for all values: the work table has them too, and each step goes on from the
+    /// rows of its own value.
     fn push_recursive(
         &mut self,
         query: &RecursiveQuery,

@@ -19,7 +19,8 @@ pub(crate) fn below_projection(limit: &Limit) -> DfResult<Option<LogicalPlan>> {
     )?)))
 }
 
-/// OFFSET plus LIMIT. The sum saturates, since a client may write the largest `bigint` for "no limit".
+/// OFFSET plus LIMIT. The sum saturates, since a client may write the largest `bigint` for "no
+/// limit".
 pub(crate) fn last_rank(skip: Expr, fetch: Expr) -> DfResult<Expr> {
     match (skip.as_literal(), fetch.as_literal()) {
         (Some(ScalarValue::Int64(Some(skip))), Some(ScalarValue::Int64(Some(fetch)))) => {

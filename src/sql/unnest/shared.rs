@@ -1,4 +1,5 @@
-//! A part of a view's query that decorrelation copies, and whose copies must have the same rows although it calls a volatile function.
+//! A part of a view's query that decorrelation copies, and whose copies must have the same rows
+//! although it calls a volatile function.
 
 use datafusion::common::{DFSchemaRef, Result};
 use datafusion::logical_expr::{Expr, Extension, LogicalPlan, UserDefinedLogicalNodeCore};
@@ -6,7 +7,8 @@ use eddyline_protocol::function::FunctionVolatility;
 use std::fmt;
 use std::sync::Arc;
 
-/// A leaf for the optimizer, which would otherwise change each copy in its own way. The stream planner builds it once.
+/// A leaf for the optimizer, which would otherwise change each copy in its own way. The stream
+/// planner builds it once.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Hash)]
 pub(crate) struct SharedSubplan(pub LogicalPlan);
 

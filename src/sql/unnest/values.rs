@@ -74,7 +74,8 @@ impl Decorrelator {
         Ok(value?.data)
     }
 
-    /// Turns a WHERE condition into a semi or anti join if possible. Otherwise returns the remaining predicate.
+    /// Turns a WHERE condition into a semi or anti join if possible. Otherwise returns the
+    /// remaining predicate.
     pub(super) fn condition(
         &mut self,
         expr: Expr,
@@ -142,7 +143,8 @@ impl Decorrelator {
         self.detach(plan, Vec::new(), input, false)
     }
 
-    /// Whether a comparison with some row is NULL: a row with NULL is there, or the left side is NULL and there is any row. `None`: never.
+    /// Whether a comparison with some row is NULL: a row with NULL is there, or the left side is
+    /// NULL and there is any row. `None`: never.
     fn may_be_unknown(
         &mut self,
         of: &AnyComparison,
@@ -225,7 +227,8 @@ impl Decorrelator {
             .map_err(|e| DataFusionError::External(Box::new(e)))
     }
 
-    /// A value over ungrouped aggregates. Outer rows without a group use the aggregates' values for empty input.
+    /// A value over ungrouped aggregates. Outer rows without a group use the aggregates' values for
+    /// empty input.
     fn aggregated(
         &mut self,
         aggregate: Aggregate,
@@ -325,7 +328,8 @@ fn three_valued(found: Expr, unknown: Option<Expr>) -> Expr {
     Expr::Case(Case::new(None, branches, Some(Box::new(yes(false)))))
 }
 
-/// The rows of an EXISTS. For `(a, b) IN (subquery)`, bound as a marked EXISTS, also the rows whose comparison is unknown.
+/// The rows of an EXISTS. For `(a, b) IN (subquery)`, bound as a marked EXISTS, also the rows whose
+/// comparison is unknown.
 struct ExistsPlans {
     equal: LogicalPlan,
     /// Rows that compare as equal or unknown; `None` if no comparison can be unknown.

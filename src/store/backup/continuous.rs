@@ -27,7 +27,8 @@ pub struct BackupSchedule {
 }
 
 impl BackupSchedule {
-    /// Continues from the backups in the store. Ownership is verified after this listing, so none of them is a successor's.
+    /// Continues from the backups in the store. Ownership is verified after this listing, so none
+    /// of them is a successor's.
     pub async fn resume(store: Store, retention: Duration) -> Result<Self> {
         let automatic =
             |backup: BackupInfo| backup.is_automatic.then(|| (backup.created_ms, backup.object()));
@@ -35,8 +36,9 @@ impl BackupSchedule {
         Ok(BackupSchedule { store, retention, backups, has_complete: false })
     }
 
-    /// Whether the store has an automatic backup that this schedule does not know. An earlier lease holder's write may land late, and
-    /// passes for the newest if its clock was ahead. A new schedule then continues after it.
+    /// Whether the store has an automatic backup that this schedule does not know. An earlier lease
+    /// holder's write may land late, and passes for the newest if its clock was ahead. A new
+    /// schedule then continues after it.
     pub async fn is_outdated(&self) -> Result<bool> {
         let is_known = |backup: &BackupInfo| {
             self.backups.binary_search(&(backup.created_ms, backup.object())).is_ok()
@@ -47,7 +49,8 @@ impl BackupSchedule {
             .any(|backup| backup.is_automatic && !is_known(backup)))
     }
 
-    /// Takes a backup; `snapshot` is as for [`Store::back_up`]. An error may leave one behind, which the next schedule finds.
+    /// Takes a backup; `snapshot` is as for [`Store::back_up`]. An error may leave one behind,
+    /// which the next schedule finds.
     pub async fn back_up<F>(
         &mut self,
         authority: &dyn DeletionAuthority,
@@ -96,7 +99,8 @@ impl BackupSchedule {
         Ok(())
     }
 
-    /// Deletes all automatic backups, which would otherwise keep their files for ever once they are turned off.
+    /// Deletes all automatic backups, which would otherwise keep their files for ever once they are
+    /// turned off.
     pub async fn clear(self, authority: &dyn DeletionAuthority) -> Result<()> {
         if !self.backups.is_empty() {
             authority.verify_ownership().await?;

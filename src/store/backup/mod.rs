@@ -1,4 +1,5 @@
-//! Backups: a snapshot of meta's state in the object store. SSTs are not copied; a backup only protects them from garbage collection.
+//! Backups: a snapshot of meta's state in the object store. SSTs are not copied; a backup only
+//! protects them from garbage collection.
 
 mod continuous;
 
@@ -26,7 +27,8 @@ const FOLDER: &str = "backups/";
 /// The name with which [`read`] selects the newest backup.
 pub const LATEST: &str = "latest";
 
-/// An automatic backup's name is this, its time in milliseconds, a dot and a random number. Users cannot choose a name with a dot.
+/// An automatic backup's name is this, its time in milliseconds, a dot and a random number. Users
+/// cannot choose a name with a dot.
 const AUTOMATIC: &str = "auto.";
 const CONCURRENT_LOADS: usize = 8;
 /// S3 refuses requests from a clock that differs by more.
@@ -133,7 +135,8 @@ pub async fn list(objects: &ObjectStorage) -> Result<Vec<BackupInfo>> {
     Ok(backups)
 }
 
-/// The backups that a restore may use, oldest first: one by its name, all for [`LATEST`], or those up to a time, by default in UTC.
+/// The backups that a restore may use, oldest first: one by its name, all for [`LATEST`], or those
+/// up to a time, by default in UTC.
 async fn candidates(objects: &ObjectStorage, target: &str) -> Result<Vec<BackupInfo>> {
     let mut backups = list(objects).await?;
     let until_ms = if target.contains(':') {
@@ -167,7 +170,8 @@ async fn candidates(objects: &ObjectStorage, target: &str) -> Result<Vec<BackupI
     Ok(backups)
 }
 
-/// Reads a backup by its name, the [`LATEST`], or the last one before a time. Returns it with the result of [`check_restorable`].
+/// Reads a backup by its name, the [`LATEST`], or the last one before a time. Returns it with the
+/// result of [`check_restorable`].
 pub async fn read(objects: &ObjectStorage, target: &str) -> Result<(Backup, u64)> {
     let mut first_error = None;
     for info in candidates(objects, target).await?.iter().rev() {
@@ -183,7 +187,8 @@ pub async fn read(objects: &ObjectStorage, target: &str) -> Result<(Backup, u64)
             Err(error) if error.sqlstate() == SqlState::UNDEFINED_OBJECT => {
                 return Err(Error::unavailable(error.message()));
             }
-            // A crash can leave one that garbage collection overtook. The one before it is still there then.
+            // A crash can leave one that garbage collection overtook. The one before it is still
+            // there then.
             Err(error)
                 if info.is_automatic
                     && error.kind() == ErrorKind::Corruption
@@ -193,8 +198,9 @@ pub async fn read(objects: &ObjectStorage, target: &str) -> Result<(Backup, u64)
                 first_error.get_or_insert(error);
             }
             result => {
-                return result
-                    .inspect(|_| tracing::info!(backup = info.name, "found the backup to restore"));
+                return result.inspect(|_| {
+                    tracing::info!(backup = info.name, "found the backup to restore")
+                });
             }
         }
     }
@@ -203,20 +209,23 @@ pub async fn read(objects: &ObjectStorage, target: &str) -> Result<(Backup, u64)
     } else {
         format!("backup {target} does not exist in the object store")
     };
-    let hint = "Give a backup's name, latest, or a time within backup_retention such as 2026-03-01T12:00:00Z.";
+    let hint = "Give a backup's name, latest, or a time within backup_retention such as \
+                2026-03-01T12:00:00Z.";
     Err(first_error
         .unwrap_or_else(|| Error::user(SqlState::UNDEFINED_OBJECT, message).with_hint(hint)))
 }
 
-/// Whether garbage collection cannot have missed a backup of `version`, given a version from after it was written.
+/// Whether garbage collection cannot have missed a backup of `version`, given a version from after
+/// it was written.
 fn is_protected(backup: &Backup, version: &StoreVersion, later: &StoreVersion) -> bool {
     // Garbage collection advances the fence between selecting files and reading the backups.
     later.fence.advances == version.fence.advances
         || backup.objects.is_subset(&later.files().map(|file| file.object.clone()).collect())
 }
 
-/// Checks that all files of a backup exist. Returns the version id to continue from, which is above that of every compaction in the store:
-/// the fence could not close the writers of a predecessor's files otherwise.
+/// Checks that all files of a backup exist. Returns the version id to continue from, which is above
+/// that of every compaction in the store: the fence could not close the writers of a predecessor's
+/// files otherwise.
 pub async fn check_restorable(objects: &ObjectStorage, backup: &Backup) -> Result<u64> {
     let listed: BTreeSet<String> =
         objects.list(SST_FOLDER).await?.into_iter().map(|o| o.name).collect();
@@ -244,8 +253,9 @@ impl Store {
         }
     }
 
-    /// Keeps a snapshot of meta's state and the files that its version names. An existing backup of the name is replaced.
-    /// `snapshot` returns the version and the state, with all that was decided before the call.
+    /// Keeps a snapshot of meta's state and the files that its version names. An existing backup of
+    /// the name is replaced. `snapshot` returns the version and the state, with all that was
+    /// decided before the call.
     pub async fn back_up<F>(&self, name: &str, snapshot: impl Fn() -> F) -> Result<Backup>
     where
         F: Future<Output = Result<(Arc<StoreVersion>, Vec<u8>)>>,
@@ -311,7 +321,8 @@ impl Store {
     }
 }
 
-/// Removes the files that backups need. One that cannot be read is an error: nothing may be deleted then.
+/// Removes the files that backups need. One that cannot be read is an error: nothing may be deleted
+/// then.
 pub(crate) async fn remove_needed(inner: &StoreInner, files: &mut BTreeSet<String>) -> Result<()> {
     if files.is_empty() {
         return Ok(());

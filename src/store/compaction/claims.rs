@@ -1,6 +1,7 @@
 //! The compactions and flushes of this process between their start and their commit.
 //!
-//! Garbage collection keeps the fence behind them, so that their work is not wasted. Safety does not depend on that: meta rejects fenced commits.
+//! Garbage collection keeps the fence behind them, so that their work is not wasted. Safety does
+//! not depend on that: meta rejects fenced commits.
 
 use eddyline_protocol::StoreVersion;
 use std::collections::BTreeSet;

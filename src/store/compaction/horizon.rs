@@ -1,7 +1,8 @@
 //! Rounds the horizon of a table with change feeds down to one of its commits.
 //!
-//! A feed's position is the last commit that it has read, which in an idle table is older than any retention. The position must stay valid
-//! until a later change expires. A lower horizon is always safe, since it only keeps more versions.
+//! A feed's position is the last commit that it has read, which in an idle table is older than any
+//! retention. The position must stay valid until a later change expires. A lower horizon is always
+//! safe, since it only keeps more versions.
 
 use super::PlannedCompaction;
 use eddyline_types::{Epoch, Result, TableId};
@@ -10,7 +11,8 @@ use std::collections::BTreeMap;
 
 const CONCURRENT_TABLES: usize = 16;
 const BLOCKS_PER_REQUEST: usize = 32;
-/// The search ends when it has narrowed the distance to the horizon by this factor. In a busy table, the first blocks do that.
+/// The search ends when it has narrowed the distance to the horizon by this factor. In a busy
+/// table, the first blocks do that.
 const PRECISION: u64 = 16;
 
 impl PlannedCompaction {
@@ -30,7 +32,8 @@ impl PlannedCompaction {
         Ok(horizons)
     }
 
-    /// The newest epoch up to `horizon` among the table's merged rows, or one close to it; zero if there is none.
+    /// The newest epoch up to `horizon` among the table's merged rows, or one close to it; zero if
+    /// there is none.
     async fn last_expired_commit(&self, table: TableId, horizon: Epoch) -> Result<Epoch> {
         let mut files = Vec::new();
         for info in self

@@ -1,8 +1,11 @@
 //! Compaction.
 //!
-//! - A *task* merges adjacent sorted runs and commits as one delta. The `picker` chooses it, and `claims` keep concurrent tasks apart.
-//! - A *subcompaction* is one key range of a task, cut by `split`. It is self-contained, so any node can run it.
-//! - The *scheduler* is the node with the compactor lease. It plans tasks and gives their subcompactions to an *executor*.
+//! - A *task* merges adjacent sorted runs and commits as one delta. The `picker` chooses it, and
+//!   `claims` keep concurrent tasks apart.
+//! - A *subcompaction* is one key range of a task, cut by `split`. It is self-contained, so any
+//!   node can run it.
+//! - The *scheduler* is the node with the compactor lease. It plans tasks and gives their
+//!   subcompactions to an *executor*.
 
 pub(crate) mod claims;
 mod horizon;
@@ -28,7 +31,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Between searches for deleted rows. Under heavy churn every checkpoint would otherwise cause a full merge.
+/// Between searches for deleted rows. Under heavy churn every checkpoint would otherwise cause a
+/// full merge.
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs subcompactions, here or on other nodes.
@@ -44,7 +48,8 @@ pub trait CompactionExecutor: Send + Sync {
 pub(crate) struct CompactionScheduler {
     pub claims: LevelClaims,
     last_reclaim: Option<clock::Instant>,
-    /// The request for a full compaction that is being served, and the files of level 0 that it includes.
+    /// The request for a full compaction that is being served, and the files of level 0 that it
+    /// includes.
     vacuum: Option<(u64, BTreeSet<String>)>,
 }
 
@@ -92,7 +97,8 @@ impl CompactionScheduler {
     }
 }
 
-/// A task that has claimed its levels. Drop it once its commit is installed or can no longer happen.
+/// A task that has claimed its levels. Drop it once its commit is installed or can no longer
+/// happen.
 pub struct PlannedCompaction {
     store: Store,
     version: Arc<StoreVersion>,
@@ -160,7 +166,8 @@ impl Store {
         Some(PlannedCompaction { store: self.clone(), version, task, _claim: claim })
     }
 
-    /// Plans one task and runs it here, for a caller that commits the delta before it uses the store again.
+    /// Plans one task and runs it here, for a caller that commits the delta before it uses the
+    /// store again.
     pub async fn compact_once(&self) -> Result<Option<VersionDelta>> {
         let Some(planned) = self.plan_compaction() else { return Ok(None) };
         planned.run(self).await.map(Some)

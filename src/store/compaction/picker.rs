@@ -1,11 +1,14 @@
 //! What to compact next: a pure function of a version.
 //!
-//! Runs are ordered by age: every file of level 0 is one, newest first; then every other level. Tiered: when enough runs of one size class
-//! are at the young end they become one run, so a row is rewritten once per class (about log4 of the data over an upload). Lazily leveled at
-//! the bottom: when all younger runs together outgrow the oldest one, everything merges, which bounds dead bytes to about the live ones.
-//! A large file that overlaps no other input is moved without a rewrite, so cold tables add no write amplification.
+//! Runs are ordered by age: every file of level 0 is one, newest first; then every other level.
+//! Tiered: when enough runs of one size class are at the young end they become one run, so a row is
+//! rewritten once per class (about log4 of the data over an upload). Lazily leveled at the bottom:
+//! when all younger runs together outgrow the oldest one, everything merges, which bounds dead
+//! bytes to about the live ones. A large file that overlaps no other input is moved without a
+//! rewrite, so cold tables add no write amplification.
 //!
-//! Tasks run side by side if they have no level in common. Their runs are adjacent, so they may commit in any order.
+//! Tasks run side by side if they have no level in common. Their runs are adjacent, so they may
+//! commit in any order.
 
 use eddyline_protocol::version::SstTable;
 use eddyline_protocol::{SstInfo, StoreVersion};
@@ -16,7 +19,8 @@ use std::sync::Arc;
 
 /// The level of the first run ever made; younger runs take the levels above it.
 const DEEPEST_LEVEL: usize = 30;
-/// Runs smaller than the target file size divided by this share one size class, such as the uploads of a quiet system.
+/// Runs smaller than the target file size divided by this share one size class, such as the uploads
+/// of a quiet system.
 const SMALLEST_CLASS: u64 = 16;
 /// Runs of the smallest class that start a merge.
 pub(super) const SMALL_FAN_IN: usize = 8;
@@ -25,7 +29,8 @@ const FAN_IN: usize = 4;
 
 /// Runs that one compaction merges: each costs memory and comparisons.
 const MAX_RUNS: usize = 64;
-/// Concurrent merges leave gaps between levels, which are closed when the youngest run gets this near to level 0.
+/// Concurrent merges leave gaps between levels, which are closed when the youngest run gets this
+/// near to level 0.
 const MIN_FREE_LEVELS: usize = 12;
 /// A merge is worth it for its garbage alone if that is this fraction of what it reads,
 const GARBAGE_DIVISOR: u64 = 3;
@@ -131,7 +136,8 @@ fn all_runs(runs: &[SortedRun], smallest: u64) -> Option<usize> {
     (runs.len() >= fan_in && bytes > oldest.bytes).then_some(runs.len())
 }
 
-/// Merges levels 0 and 1 when level 0 needs compaction and no level is free, which the size classes make very unlikely.
+/// Merges levels 0 and 1 when level 0 needs compaction and no level is free, which the size classes
+/// make very unlikely.
 fn no_slot(runs: &[SortedRun]) -> Option<usize> {
     let young = runs.iter().take_while(|r| r.level <= 1).count();
     (young > SMALL_FAN_IN && runs[young - 1].level == 1).then_some(young)
@@ -177,7 +183,8 @@ impl<'v> CompactionPicker<'v> {
         self.runs[runs].iter().flat_map(|run| &run.files)
     }
 
-    /// A task that writes nothing: it removes the files of dropped tables, or moves a run into the gap below it.
+    /// A task that writes nothing: it removes the files of dropped tables, or moves a run into the
+    /// gap below it.
     pub(crate) fn housekeeping(&self) -> Option<CompactionTask> {
         let files = self
             .runs
@@ -224,7 +231,8 @@ impl<'v> CompactionPicker<'v> {
         merge.or_else(|| self.mostly_dropped())
     }
 
-    /// Only one task at a time has level 0, so it must not join a long merge of which it is a small part.
+    /// Only one task at a time has level 0, so it must not join a long merge of which it is a small
+    /// part.
     fn would_block_level_0(&self, runs: &Range<usize>) -> bool {
         let bytes = |runs| self.files(runs).map(|file| file.size_bytes).sum::<u64>();
         runs.start < self.leveled().start
@@ -303,7 +311,8 @@ impl<'v> CompactionPicker<'v> {
             .sum()
     }
 
-    /// `purges`: files with tombstones are rewritten even if they overlap no other. `None`: one of the runs is busy.
+    /// `purges`: files with tombstones are rewritten even if they overlap no other. `None`: one of
+    /// the runs is busy.
     fn merge(&self, mut runs: Range<usize>, purges: bool) -> Option<CompactionTask> {
         // Level 0 merges into the free level above the next run; if there is none, that run joins.
         while self.level_at(runs.end - 1) == 0 && self.level_at(runs.end) <= 1 {
@@ -323,7 +332,8 @@ impl<'v> CompactionPicker<'v> {
             .take_while(|r| r.level == 0)
             .count()
             .min(young.len().saturating_sub(MAX_RUNS));
-        // Merged rows all get the newest epoch among them, also those that another node's file of this epoch supersedes.
+        // Merged rows all get the newest epoch among them, also those that another node's file of
+        // this epoch supersedes.
         while waiting > 0 && young[waiting].spans(young[waiting - 1].newest()) {
             waiting -= 1;
         }

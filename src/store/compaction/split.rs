@@ -1,4 +1,5 @@
-//! Splits a task into subcompactions of similar size, by table and key. It needs only the version, because vnodes spread keys evenly.
+//! Splits a task into subcompactions of similar size, by table and key. It needs only the version,
+//! because vnodes spread keys evenly.
 
 use super::picker::CompactionTask;
 use super::records::FileSetSize;

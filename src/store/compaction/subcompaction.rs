@@ -1,7 +1,7 @@
 //! Executes a subcompaction: merges its files, table by table, into new ones.
 //!
-//! Runs on a blocking thread, with a few blocks per input and one output file in memory. Unless compaction is behind, it is throttled to a
-//! fraction of one core.
+//! Runs on a blocking thread, with a few blocks per input and one output file in memory. Unless
+//! compaction is behind, it is throttled to a fraction of one core.
 
 use super::CompactionExecutor;
 use super::records::{CompactionRecord, FileSetSize};
@@ -148,7 +148,8 @@ impl CompactionJob {
         output.end().await
     }
 
-    /// Downloads the small sections of a file together. One after the other, each would cost two rounds of requests.
+    /// Downloads the small sections of a file together. One after the other, each would cost two
+    /// rounds of requests.
     async fn open(&self, file: &Arc<SstFile>) -> Result<()> {
         let is_small = |table| {
             file.info
@@ -221,8 +222,9 @@ impl CompactionJob {
     }
 }
 
-/// The table's columns, the newest epoch among its rows, and the bytes of keys that a filter of its files covers. All rows get the epoch: it is
-/// committed, so nobody reads below it, and rows that were written later are newer.
+/// The table's columns, the newest epoch among its rows, and the bytes of keys that a filter of its
+/// files covers. All rows get the epoch: it is committed, so nobody reads below it, and rows that
+/// were written later are newer.
 async fn shape(
     table: TableId,
     files: &[Arc<SstFile>],
@@ -254,7 +256,8 @@ struct CompactionOutput<'a> {
 
 impl CompactionOutput<'_> {
     fn start(&mut self, table: TableId, schema: &SchemaRef, prefix: Option<usize>) -> Result<()> {
-        // An output file may span a neighbouring file in table order, but not within one table's keys.
+        // An output file may span a neighbouring file in table order, but not within one table's
+        // keys.
         self.table = Some((table, schema.clone(), prefix));
         self.builder.start_table(table, schema, prefix)
     }

@@ -1,4 +1,5 @@
-//! Moves the epochs of a large commit from the shared buffer to temporary files. Its checkpoint merges them into SSTs of one epoch.
+//! Moves the epochs of a large commit from the shared buffer to temporary files. Its checkpoint
+//! merges them into SSTs of one epoch.
 
 use super::{SpillTarget, merge, on_blocking_thread};
 use crate::buffer::SealedTable;
@@ -7,7 +8,8 @@ use crate::upload::memory_sources;
 use eddyline_types::{Epoch, Result, TableId};
 
 impl Store {
-    /// Spills what the tables have buffered up to an epoch, unless that is little. The uncommitted epochs below it must have no readers.
+    /// Spills what the tables have buffered up to an epoch, unless that is little. The uncommitted
+    /// epochs below it must have no readers.
     pub async fn spill(&self, tables: &[TableId], epoch: Epoch) -> Result<()> {
         let shares = self.with_buffer(|buffer| buffer.spillable(tables, epoch));
         if shares

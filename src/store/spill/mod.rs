@@ -1,6 +1,7 @@
 //! Uncommitted rows in temporary files, as sorted runs in the SST format.
 //!
-//! [`rows`] holds what a transaction has written, and [`buffer`] what its commit makes the operators write.
+//! [`rows`] holds what a transaction has written, and [`buffer`] what its commit makes the
+//! operators write.
 
 mod buffer;
 pub(crate) mod rows;

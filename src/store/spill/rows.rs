@@ -29,7 +29,8 @@ pub struct KeyedRows {
     pub are_tombstones: bool,
 }
 
-/// The last row that was added for each key. A clone is a snapshot, and the files go with the last one.
+/// The last row that was added for each key. A clone is a snapshot, and the files go with the last
+/// one.
 #[derive(Clone)]
 pub struct SpilledRows {
     target: SpillTarget,
@@ -88,7 +89,8 @@ impl SpilledRows {
         })
     }
 
-    /// The rows and tombstones in key order: at least those that were added after an [`SpilledRows::epoch`].
+    /// The rows and tombstones in key order: at least those that were added after an
+    /// [`SpilledRows::epoch`].
     pub fn read_since(&self, epoch: Epoch) -> BoxStream<'static, Result<TableWrite>> {
         let table = self.target.table;
         let runs =

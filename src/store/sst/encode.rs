@@ -1,7 +1,8 @@
 //! Blocks to and from bytes: [`packed`] where the format and the columns allow it, else Arrow IPC.
 //!
-//! An IPC block is one encapsulated IPC RecordBatch message: `_key`, then `_epoch` and `_tombstone` if it needs them, then the table's columns.
-//! Keys of one length are stored as FixedSizeBinary: offsets would only repeat that length, and they compress badly.
+//! An IPC block is one encapsulated IPC RecordBatch message: `_key`, then `_epoch` and `_tombstone`
+//! if it needs them, then the table's columns. Keys of one length are stored as FixedSizeBinary:
+//! offsets would only repeat that length, and they compress badly.
 
 use super::format::{
     BlockEntry, HAS_EPOCHS, HAS_TOMBSTONES, IS_PACKED, SectionIndex, SstExtent, crc,
@@ -119,7 +120,8 @@ impl BlockEncoder {
     }
 }
 
-/// Decodes a block whose checksum was verified. `columns`: positions in the table's schema, or all. The error says what is wrong.
+/// Decodes a block whose checksum was verified. `columns`: positions in the table's schema, or all.
+/// The error says what is wrong.
 pub(crate) fn decode(
     index: &SectionIndex,
     number: usize,
@@ -229,7 +231,8 @@ pub(crate) fn encode_schema(schema: &Schema) -> Vec<u8> {
 
 /// The inverse of `encode_schema`.
 pub(crate) fn decode_schema(bytes: &[u8]) -> Result<SchemaRef, String> {
-    // `try_schema_from_flatbuffer_bytes` wants a whole IPC message around the schema; what is stored is the schema alone.
+    // `try_schema_from_flatbuffer_bytes` wants a whole IPC message around the schema; what is
+    // stored is the schema alone.
     let schema = arrow_ipc::root_as_schema(bytes).map_err(|e| e.to_string())?;
     Ok(Arc::new(arrow_ipc::convert::fb_to_schema(schema)))
 }

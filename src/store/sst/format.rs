@@ -1,13 +1,15 @@
 //! The footer, the section index and their bytes: all integers little endian, all lengths explicit.
 //!
-//! Readers trust nothing: a length that leads outside is an error, never a panic nor a large allocation.
+//! Readers trust nothing: a length that leads outside is an error, never a panic nor a large
+//! allocation.
 
 use super::zone_map::ZoneMap;
 use eddyline_types::{Epoch, TableId};
 
 /// The last eight bytes of a file.
 pub(crate) const MAGIC: [u8; 8] = *b"EDDYSST\n";
-/// The newest version; a reader refuses higher ones by name. Version 2 added packed blocks, version 3 column groups, and version 4 zone maps.
+/// The newest version; a reader refuses higher ones by name. Version 2 added packed blocks, version
+/// 3 column groups, and version 4 zone maps.
 pub(crate) const VERSION: u32 = 4;
 /// Bytes of the tail: footer length, footer checksum, version, magic.
 pub(crate) const TAIL: usize = 4 + 4 + 4 + 8;
@@ -71,7 +73,8 @@ pub(crate) struct SectionIndex {
     /// First and last key of each block.
     pub first_keys: Vec<Box<[u8]>>,
     pub last_keys: Vec<Box<[u8]>>,
-    /// Columns that are stored apart from their blocks, so that scans of the others can skip them. Ascending.
+    /// Columns that are stored apart from their blocks, so that scans of the others can skip them.
+    /// Ascending.
     pub wide_columns: Vec<usize>,
     /// Where each block has those columns. Empty if there are none.
     pub wide_parts: Vec<SstExtent>,

@@ -1,4 +1,5 @@
-//! Golden files: what an earlier version of the program wrote must open for ever. `EDDYLINE_BLESS=1` writes the file of a new format version.
+//! Golden files: what an earlier version of the program wrote must open for ever.
+//! `EDDYLINE_BLESS=1` writes the file of a new format version.
 
 use super::read::{ReadContext, SstFile};
 use super::write::SstBuilder;
@@ -21,7 +22,8 @@ fn path(version: u32) -> PathBuf {
         .join(format!("tests/data/sst-v{version}.sst"))
 }
 
-/// Table 3: keys of one length, one epoch, a column of every kind. Table 8: keys of many lengths, many versions, tombstones.
+/// Table 3: keys of one length, one epoch, a column of every kind. Table 8: keys of many lengths,
+/// many versions, tombstones.
 fn blocks() -> Vec<(TableId, SortedBlock)> {
     let columns: Vec<(&str, ArrayRef)> = vec![
         ("int", Arc::new(Int64Array::from(vec![Some(1), None, Some(-3)]))),

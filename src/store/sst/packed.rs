@@ -1,6 +1,8 @@
-//! Packed blocks, new in format 2: flat columns that decode in a few microseconds, so that a point read can afford a whole block.
+//! Packed blocks, new in format 2: flat columns that decode in a few microseconds, so that a point
+//! read can afford a whole block.
 //!
-//! Of fixed-width values only the byte positions that vary are stored. LZ4 is used without frames, and only where it pays.
+//! Of fixed-width values only the byte positions that vary are stored. LZ4 is used without frames,
+//! and only where it pays.
 
 use super::format::{BlockEntry, HAS_EPOCHS, HAS_TOMBSTONES, SstByteReader, put_u32};
 use crate::block::{self, BlockEpochs, SortedBlock};
@@ -64,7 +66,8 @@ pub(crate) struct BlockPacker {
     pub columns: Vec<std::ops::Range<usize>>,
 }
 
-/// Appends the byte at one position of every value. With a constant width this compiles to vector instructions.
+/// Appends the byte at one position of every value. With a constant width this compiles to vector
+/// instructions.
 fn extract_plane(values: &[u8], width: usize, at: usize, planes: &mut Vec<u8>) {
     match width {
         4 => planes.extend(
@@ -229,7 +232,8 @@ pub(crate) struct WideColumns<'a> {
     pub bytes: Option<&'a [u8]>,
 }
 
-/// Decodes a block whose checksum was verified. `columns`: positions in the table's schema, or all. Nothing refers to `bytes` afterwards.
+/// Decodes a block whose checksum was verified. `columns`: positions in the table's schema, or all.
+/// Nothing refers to `bytes` afterwards.
 pub(crate) fn decode(
     entry: &BlockEntry,
     schema: &SchemaRef,

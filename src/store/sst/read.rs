@@ -1,6 +1,7 @@
 //! Opening a file: footer, then sections on demand, then blocks; through the cache where that pays.
 //!
-//! An error of kind `Corruption` names object, table and block. Nothing is trusted before its checksum was verified.
+//! An error of kind `Corruption` names object, table and block. Nothing is trusted before its
+//! checksum was verified.
 
 use super::encode::{EncodedBlock, decode, decode_schema};
 use super::format::{
@@ -36,7 +37,8 @@ pub(crate) const CACHED_WHOLE_READ: u64 = 4 << 20;
 const METADATA_DIVISOR: u64 = 24;
 /// Adjacent parts are read together up to this size.
 const MAX_READ_BYTES: u64 = 2 << 20;
-/// A remote point read is taken to cost as much as downloading this much. Once a file's misses have cost its size, it is downloaded.
+/// A remote point read is taken to cost as much as downloading this much. Once a file's misses have
+/// cost its size, it is downloaded.
 const MISS_COST_BYTES: u64 = 128 << 10;
 /// Data can be corrupted in transit, so a failed checksum is final only after this many reads.
 const READ_ATTEMPTS: u32 = 3;
@@ -238,7 +240,10 @@ impl SstFile {
         if error.hint().is_some() {
             return error;
         }
-        error.with_hint("Restore the object from a copy; `eddyline ctl store verify` lists all that are damaged.")
+        error.with_hint(
+            "Restore the object from a copy; `eddyline ctl store verify` lists all that are \
+             damaged.",
+        )
     }
 
     /// Reports a missing file of a version as corruption, not as a user error.
@@ -292,7 +297,8 @@ impl SstFile {
             .map_err(|e| self.missing(e))
     }
 
-    /// Reads parts concurrently, adjacent ones together, and verifies their checksums. `what` names the part at a position.
+    /// Reads parts concurrently, adjacent ones together, and verifies their checksums. `what` names
+    /// the part at a position.
     async fn parts(
         &self,
         parts: &[SstExtent],
@@ -348,7 +354,8 @@ impl SstFile {
             };
             match open.as_mut().now_or_never() {
                 Some(opened) => opened?,
-                // Other readers wait for this read, and the caller may be a stream that nobody polls, such as an idle cursor's.
+                // Other readers wait for this read, and the caller may be a stream that nobody
+                // polls, such as an idle cursor's.
                 None => {
                     AbortOnDropHandle::new(spawn::task("sst-open", open)).await.map_err(ended)??
                 }
@@ -501,12 +508,14 @@ impl SstFile {
         self.context.cache.block((self.id, section.index.blocks[number].part.offset))
     }
 
-    /// The cache key of a stripe: the second byte of the block with its number, where nothing starts.
+    /// The cache key of a stripe: the second byte of the block with its number, where nothing
+    /// starts.
     pub(crate) fn stripe_key(&self, section: &SstSection, number: usize) -> crate::cache::CacheKey {
         (self.id, section.index.blocks[number].part.offset + 1)
     }
 
-    /// The cache key of a row group's column, or of its keys: the offset of its first block, with a tag above all offsets.
+    /// The cache key of a row group's column, or of its keys: the offset of its first block, with a
+    /// tag above all offsets.
     pub(crate) fn row_group_key(
         &self,
         section: &SstSection,

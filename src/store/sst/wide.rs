@@ -1,6 +1,8 @@
-//! Column groups, new in format 3. Wide columns are taken out of their blocks and stored together, so that a scan of the others skips them.
+//! Column groups, new in format 3. Wide columns are taken out of their blocks and stored together,
+//! so that a scan of the others skips them.
 //!
-//! One group per column would cost a point read one request per column. With two it costs two, which run concurrently.
+//! One group per column would cost a point read one request per column. With two it costs two,
+//! which run concurrently.
 
 use super::format::{BlockEntry, SstExtent, crc};
 use std::ops::Range;
@@ -21,7 +23,8 @@ pub(super) struct WideColumnWriter {
 }
 
 impl WideColumnWriter {
-    /// Chooses the wide columns from the first block. There are none unless they make up half of it.
+    /// Chooses the wide columns from the first block. There are none unless they make up half of
+    /// it.
     pub(super) fn choose(&mut self, entry: &BlockEntry, columns: &[Range<usize>]) {
         self.columns = (0..columns.len())
             .filter(|column| columns[*column].len() > WIDE_VALUE_BYTES * entry.rows as usize)

@@ -69,7 +69,8 @@ impl SstBuilder {
         })
     }
 
-    /// Starts a table's section; tables come in ascending order. `prefix` adds a filter over key prefixes of that length.
+    /// Starts a table's section; tables come in ascending order. `prefix` adds a filter over key
+    /// prefixes of that length.
     pub(crate) fn start_table(
         &mut self,
         table: TableId,
@@ -101,8 +102,9 @@ impl SstBuilder {
         Ok(())
     }
 
-    /// Adds rows that come after all rows of the section so far. Versions of one key must come in one call or at least be cut by none
-    /// of the caller's limits: blocks are cut only between keys.
+    /// Adds rows that come after all rows of the section so far. Versions of one key must come in
+    /// one call or at least be cut by none of the caller's limits: blocks are cut only between
+    /// keys.
     pub(crate) fn add(&mut self, block: SortedBlock) -> Result<()> {
         if block.len() == 0 {
             return Ok(());

@@ -1,4 +1,5 @@
-//! Zone maps, new in format 4: the smallest and largest value of a column in each block, so that a scan can skip blocks.
+//! Zone maps, new in format 4: the smallest and largest value of a column in each block, so that a
+//! scan can skip blocks.
 
 use arrow::array::{Array, RecordBatch};
 use arrow::datatypes::{ArrowNativeType, DataType, Schema};

@@ -1,9 +1,11 @@
 //! JSONB values: a binary form in which a field is found without reading its neighbours.
 //!
-//! A value is one byte for its kind and what belongs to it: the digits of a number as Postgres prints them, the bytes of a string, or, for arrays and
-//! objects, the count of entries (`u32`, little endian), where each of them ends, and the entries, which are values again. An object has its keys
-//! first, in Postgres' order: shorter ones before longer ones, then by their bytes. Equal texts but for blanks, order and doubled keys have equal bytes.
-//! [`scan`] reads the text, [`build`] makes the bytes, [`mod@print`] gives the text back, [`order`] compares.
+//! A value is one byte for its kind and what belongs to it: the digits of a number as Postgres
+//! prints them, the bytes of a string, or, for arrays and objects, the count of entries (`u32`,
+//! little endian), where each of them ends, and the entries, which are values again. An object has
+//! its keys first, in Postgres' order: shorter ones before longer ones, then by their bytes. Equal
+//! texts but for blanks, order and doubled keys have equal bytes. [`scan`] reads the text,
+//! [`build`] makes the bytes, [`mod@print`] gives the text back, [`order`] compares.
 
 pub mod build;
 pub mod order;
@@ -91,7 +93,8 @@ impl<'a> Json<'a> {
             .map_or(0, |b| u32::from_le_bytes(b) as usize)
     }
 
-    /// The bytes of entry `index` of `entries`: keys and values of an object are entries of their own.
+    /// The bytes of entry `index` of `entries`: keys and values of an object are entries of their
+    /// own.
     fn entry(self, index: usize, entries: usize) -> &'a [u8] {
         let start = 1 + (entries + 1) * 4;
         let from = if index == 0 { 0 } else { self.word(index) };

@@ -1,4 +1,5 @@
-//! The order of JSON values: objects after arrays after booleans after numbers after strings after null, longer ones after shorter ones.
+//! The order of JSON values: objects after arrays after booleans after numbers after strings after
+//! null, longer ones after shorter ones.
 
 use super::{Json, JsonKind};
 use std::cmp::Ordering;

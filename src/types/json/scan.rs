@@ -28,7 +28,8 @@ pub fn syntax(what: impl Into<String>) -> Error {
     Error::user(SqlState::INVALID_TEXT, "invalid input syntax for type json").with_detail(what)
 }
 
-/// Checks the syntax of a `json` value. Unlike `jsonb`, it may have any escape in a string, and any number.
+/// Checks the syntax of a `json` value. Unlike `jsonb`, it may have any escape in a string, and any
+/// number.
 pub fn validate(text: &str) -> Result<()> {
     let mut scanner = JsonScanner::new(text);
     scanner.value(0).and_then(|_| scanner.end())
@@ -48,7 +49,8 @@ impl<'a> JsonScanner<'a> {
         JsonScanner { text, bytes: text.as_bytes(), at: 0 }
     }
 
-    /// Calls `take` with the key, value and raw text of each field of the next object. `wrap` converts syntax errors to the caller's type.
+    /// Calls `take` with the key, value and raw text of each field of the next object. `wrap`
+    /// converts syntax errors to the caller's type.
     pub fn each_field<E>(
         &mut self,
         wrap: impl Fn(Error) -> E,
@@ -123,7 +125,8 @@ impl<'a> JsonScanner<'a> {
         Ok(key)
     }
 
-    /// A string whose opening quote is next: what is between the quotes, and whether it has escapes.
+    /// A string whose opening quote is next: what is between the quotes, and whether it has
+    /// escapes.
     #[inline(always)]
     pub fn string(&mut self) -> Result<(&'a str, bool)> {
         let start = self.at + 1;
@@ -158,7 +161,8 @@ impl<'a> JsonScanner<'a> {
         let start = self.at;
         match next {
             Some(b'"') => self.string().and_then(|(raw, escaped)| {
-                // Escapes must be well-formed even in skipped values. Whether they are valid in text is checked when they are read.
+                // Escapes must be well-formed even in skipped values. Whether they are valid in
+                // text is checked when they are read.
                 if escaped && !are_escapes_well_formed(raw.as_bytes()) {
                     Err(syntax("invalid escape in a string"))
                 } else {
@@ -256,7 +260,8 @@ fn plain_run(bytes: &[u8], mut at: usize) -> usize {
     const HIGH: u64 = 0x8080_8080_8080_8080;
     while let Some(eight) = bytes.get(at..).and_then(|rest| rest.first_chunk::<8>()) {
         let eight = u64::from_le_bytes(*eight);
-        // A byte below n borrows into its highest bit; what comes after the first such byte may be wrong, and is not asked for.
+        // A byte below n borrows into its highest bit; what comes after the first such byte may be
+        // wrong, and is not asked for.
         let below = |word: u64, n: u64| word.wrapping_sub(ONES * n) & !word & HIGH;
         let found =
             below(eight ^ (ONES * 0x22), 1) | below(eight ^ (ONES * 0x5c), 1) | below(eight, 0x20);
@@ -284,7 +289,8 @@ fn are_escapes_well_formed(mut rest: &[u8]) -> bool {
     true
 }
 
-/// Escapes to characters; `None` if one is malformed (a lone surrogate too) or stands for NUL, which no text may hold.
+/// Escapes to characters; `None` if one is malformed (a lone surrogate too) or stands for NUL,
+/// which no text may hold.
 pub fn unescape(raw: &str) -> Option<String> {
     let mut out = String::with_capacity(raw.len());
     let mut rest = raw;

@@ -1,4 +1,5 @@
-//! One representative of values that SQL takes as equal: `1.0` and `1.00`, also inside JSON, or `1 day` and `24 hours`.
+//! One representative of values that SQL takes as equal: `1.0` and `1.00`, also inside JSON, or
+//! `1 day` and `24 hours`.
 //!
 //! Keys hold these forms, so they must not change.
 

@@ -1,5 +1,5 @@
-//! Key bytes to columns. Everything read is checked: malformed bytes are an error of kind `Corruption`, never a panic, and
-//! memory stays proportional to the bytes given.
+//! Key bytes to columns. Everything read is checked: malformed bytes are an error of kind
+//! `Corruption`, never a panic, and memory stays proportional to the bytes given.
 
 use super::KeyField;
 use super::encode::{
@@ -285,7 +285,8 @@ impl KeyReader<'_> {
         ))
     }
 
-    /// Reads the tags of a nested column, and gives the bytes after them without the inversion of descending order.
+    /// Reads the tags of a nested column, and gives the bytes after them without the inversion of
+    /// descending order.
     fn nested_tags(
         &mut self,
         order: KeyColumnOrder,

@@ -1,6 +1,7 @@
 //! Columns to key bytes: sizes first, then one typed loop per column into one buffer.
 //!
-//! Invariant: a column's bytes depend only on its value, type and order, never on its neighbours, so prefixes compose.
+//! Invariant: a column's bytes depend only on its value, type and order, never on its neighbours,
+//! so prefixes compose.
 
 use crate::{Error, Result, SqlState};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray};
@@ -44,7 +45,8 @@ impl KeyColumnOrder {
     }
 }
 
-/// What the bytes are for. Hashing has a canonical form where different keys are equal as SQL values.
+/// What the bytes are for. Hashing has a canonical form where different keys are equal as SQL
+/// values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum KeyPurpose {
     Key,
@@ -148,8 +150,8 @@ fn encode_after(
     Ok(writer)
 }
 
-/// Key bytes with two bytes of vnode before each; the vnode is hashed from the bytes of the first `distribution` columns, which
-/// must hash as they are encoded.
+/// Key bytes with two bytes of vnode before each; the vnode is hashed from the bytes of the first
+/// `distribution` columns, which must hash as they are encoded.
 pub(crate) fn encode_hashed(
     columns: &[ArrayRef],
     orders: &[KeyColumnOrder],
@@ -230,7 +232,8 @@ fn visible<T: ByteArrayType>(array: &arrow::array::GenericByteArray<T>) -> &[u8]
     &array.value_data()[offsets[0].as_usize()..offsets[array.len()].as_usize()]
 }
 
-/// Calls `$body` with a closure that gives the bytes of a row, for every layout of strings and binaries.
+/// Calls `$body` with a closure that gives the bytes of a row, for every layout of strings and
+/// binaries.
 macro_rules! with_bytes {
     ($column:expr, |$get:ident| $body:expr) => {
         match $column.data_type() {
@@ -505,7 +508,8 @@ impl KeyWriter {
         Ok(())
     }
 
-    /// Values of a fixed width: tag and bytes; NULL is its tag and zeros, so that all rows have one width.
+    /// Values of a fixed width: tag and bytes; NULL is its tag and zeros, so that all rows have one
+    /// width.
     fn fixed<T, const N: usize>(
         &mut self,
         values: impl Iterator<Item = T>,
@@ -679,7 +683,8 @@ fn f32_bytes(v: f32) -> [u8; 4] {
     (if bits >> 31 == 1 { !bits } else { bits | 1 << 31 }).to_be_bytes()
 }
 
-/// Length of an interval in nanoseconds with months of 30 days and days of 24 hours: what Postgres compares.
+/// Length of an interval in nanoseconds with months of 30 days and days of 24 hours: what Postgres
+/// compares.
 pub(super) fn interval_span(v: IntervalMonthDayNano) -> i128 {
     (i128::from(v.months) * 30 + i128::from(v.days)) * DAY_NANOS + i128::from(v.nanoseconds)
 }
@@ -693,7 +698,8 @@ fn interval_bytes(v: IntervalMonthDayNano) -> [u8; 24] {
     bytes
 }
 
-/// A decimal of any width and scale without trailing zeros: equal numbers give equal bytes. Only hashed, its order means nothing.
+/// A decimal of any width and scale without trailing zeros: equal numbers give equal bytes. Only
+/// hashed, its order means nothing.
 fn canonical_decimal(v: i256, scale: i8) -> [u8; 33] {
     let (mut v, mut scale) = (v, scale);
     if let Some(mut small) = v.to_i128() {

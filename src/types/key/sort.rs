@@ -51,8 +51,9 @@ fn varying_bytes(keys: &BinaryArray) -> Option<Vec<usize>> {
     Some(if values.is_empty() { Vec::new() } else { super::varying_bytes(values, width) })
 }
 
-/// Sorts keys. Equal-length keys are compared only on the bytes that vary, which are few for numbers: up to 8 bytes by radix sort, up
-/// to 16 as one integer. Other keys are compared by a prefix, then in full.
+/// Sorts keys. Equal-length keys are compared only on the bytes that vary, which are few for
+/// numbers: up to 8 bytes by radix sort, up to 16 as one integer. Other keys are compared by a
+/// prefix, then in full.
 pub fn key_order(keys: &BinaryArray) -> KeyOrder {
     let varying = varying_bytes(keys);
     let word = |key: &[u8], at: &[usize]| {
@@ -107,7 +108,8 @@ pub fn key_order(keys: &BinaryArray) -> KeyOrder {
     }
 }
 
-/// Sorts numbers whose highest byte (the vnode of a table key) is at bit `shift`. Bucketing by it keeps the remaining work in cache.
+/// Sorts numbers whose highest byte (the vnode of a table key) is at bit `shift`. Bucketing by it
+/// keeps the remaining work in cache.
 fn bucket_sort(mut from: Vec<u128>, shift: u32) -> Vec<u128> {
     if from.len() < 1024 || from.is_sorted() {
         from.sort_unstable();

@@ -1,6 +1,8 @@
-//! Keys of state tables: 2 bytes of vnode, then the memcomparable key; and the byte ranges that readers scan.
+//! Keys of state tables: 2 bytes of vnode, then the memcomparable key; and the byte ranges that
+//! readers scan.
 //!
-//! The vnode is always that of [`crate::vnode::of_columns`] over the distribution columns, whatever order the key has.
+//! The vnode is always that of [`crate::vnode::of_columns`] over the distribution columns, whatever
+//! order the key has.
 
 use super::encode::{self, hashes_as_key};
 use super::{KeyCodec, KeyField, KeyRange, prefix_range, stored_type};
@@ -18,7 +20,8 @@ const VNODE_BYTES: usize = 2;
 pub struct TableKeyCodec {
     codec: KeyCodec,
     distribution: usize,
-    /// The key bytes of the distribution columns are what is hashed, so they are written once for both.
+    /// The key bytes of the distribution columns are what is hashed, so they are written once for
+    /// both.
     hashes_key: bool,
 }
 
@@ -43,7 +46,8 @@ impl TableKeyCodec {
         self.distribution
     }
 
-    /// Bytes of a table key up to the end of the distribution columns, if that is one length for all keys and other columns follow.
+    /// Bytes of a table key up to the end of the distribution columns, if that is one length for
+    /// all keys and other columns follow.
     pub fn distribution_bytes(&self) -> Option<usize> {
         let fields = &self.codec.fields;
         if self.distribution == 0 || self.distribution == fields.len() {
@@ -55,8 +59,8 @@ impl TableKeyCodec {
             .try_fold(VNODE_BYTES, |bytes, f| Some(bytes + 1 + width(f)?))
     }
 
-    /// Table keys. `columns` are all key columns (or the first of them, at least the distribution columns: then the bytes are
-    /// prefixes of the table keys), each of length `rows`.
+    /// Table keys. `columns` are all key columns (or the first of them, at least the distribution
+    /// columns: then the bytes are prefixes of the table keys), each of length `rows`.
     pub fn encode(&self, columns: &[ArrayRef], rows: usize) -> Result<BinaryArray> {
         if columns.len() < self.distribution {
             return Err(Error::internal("a table key needs all its distribution columns"));
@@ -74,8 +78,9 @@ impl TableKeyCodec {
         vnode::of_columns(&columns[..self.distribution], rows)
     }
 
-    /// The ranges of table keys whose first key columns equal the given values (`columns`: one row each, possibly none):
-    /// one range if they cover the distribution columns, else one for every vnode.
+    /// The ranges of table keys whose first key columns equal the given values (`columns`: one row
+    /// each, possibly none): one range if they cover the distribution columns, else one for every
+    /// vnode.
     pub fn prefix_ranges(&self, columns: &[ArrayRef]) -> Result<Vec<KeyRange>> {
         if columns.len() >= self.distribution {
             return Ok(vec![prefix_range(self.encode(columns, 1)?.value(0).to_vec())]);
@@ -104,7 +109,8 @@ impl TableKeyCodec {
         Some(VNode::from_be_bytes(bytes)).filter(|v| (*v as usize) < VNODE_COUNT)
     }
 
-    /// The key columns back from whole table keys. Malformed bytes are an error of kind `Corruption`.
+    /// The key columns back from whole table keys. Malformed bytes are an error of kind
+    /// `Corruption`.
     pub fn decode(&self, keys: &BinaryArray) -> Result<Vec<ArrayRef>> {
         for row in 0..keys.len() {
             if Self::vnode_of_key(keys.value(row)).is_none() {

@@ -1,4 +1,5 @@
-//! Order against Arrow's comparator, round trips, prefixes, golden bytes, and random bytes that must not panic.
+//! Order against Arrow's comparator, round trips, prefixes, golden bytes, and random bytes that
+//! must not panic.
 
 use super::*;
 use crate::{ErrorKind, vnode};

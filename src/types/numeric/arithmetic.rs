@@ -1,4 +1,5 @@
-//! The operators and rounding, with the scales that PostgreSQL gives their results. Each tries 128-bit integers first.
+//! The operators and rounding, with the scales that PostgreSQL gives their results. Each tries
+//! 128-bit integers first.
 
 use super::Numeric::{self, Big, Infinity, NaN, NegativeInfinity, Small};
 use super::{
@@ -185,7 +186,8 @@ impl Numeric {
         }
     }
 
-    /// The position of the first nonzero digit in base 10,000, and the value of `count` such digits from there. PostgreSQL estimates by these.
+    /// The position of the first nonzero digit in base 10,000, and the value of `count` such digits
+    /// from there. PostgreSQL estimates by these.
     pub(super) fn leading_groups(&self, count: i64) -> (i64, i64) {
         if self.is_zero() {
             return (0, 0);

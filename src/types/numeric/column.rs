@@ -21,7 +21,8 @@ pub enum NumericReader {
     Variable(BinaryViewArray),
     Decimal(ScalarBuffer<i128>, i8),
     Integer(ScalarBuffer<i64>),
-    /// Only plans and columns of earlier releases have 256 bits. `true`: read without trailing zeros.
+    /// Only plans and columns of earlier releases have 256 bits. `true`: read without trailing
+    /// zeros.
     Wide(ScalarBuffer<i256>, i8, bool),
 }
 
@@ -48,7 +49,10 @@ impl NumericReader {
                     .clone(),
             ),
             other => {
-                return Err(Error::internal(format!("type {} is read as numeric", sql_name(other))));
+                return Err(Error::internal(format!(
+                    "type {} is read as numeric",
+                    sql_name(other)
+                )));
             }
         })
     }
@@ -66,7 +70,8 @@ impl NumericReader {
         }
     }
 
-    /// Adds a row to a sum in place. `false`, and no change, unless it fits 64 bits and has the sum's scale.
+    /// Adds a row to a sum in place. `false`, and no change, unless it fits 64 bits and has the
+    /// sum's scale.
     #[inline(always)]
     pub fn add_narrow(&self, row: usize, sum: &mut Numeric) -> bool {
         match (sum, self.narrow(row)) {
@@ -212,7 +217,8 @@ pub fn cast(values: &dyn Array, to: &DataType) -> Result<ArrayRef> {
     )
 }
 
-/// A column without the long numbers and JSON texts of other rows. Slices and selections keep those, and Arrow IPC would write them all.
+/// A column without the long numbers and JSON texts of other rows. Slices and selections keep
+/// those, and Arrow IPC would write them all.
 pub fn compacted(values: &ArrayRef) -> Result<ArrayRef> {
     if !has_leaf(values.data_type(), &|leaf| matches!(*leaf, NUMERIC | crate::sql_types::JSON)) {
         return Ok(values.clone());

@@ -1,7 +1,8 @@
 //! `numeric`: exact decimal numbers with a scale per value, NaN and the infinities.
 //!
-//! Three Arrow types hold them. `numeric(p, s)` of up to 38 digits is `Decimal128`, with [`DECIMAL_NAN`]. Any other is [`NUMERIC`], in the
-//! bytes of `storage`. Columns and plans of earlier releases have [`LEGACY_NUMERIC`]. [`NumericReader`] reads all of them, and integers.
+//! Three Arrow types hold them. `numeric(p, s)` of up to 38 digits is `Decimal128`, with
+//! [`DECIMAL_NAN`]. Any other is [`NUMERIC`], in the bytes of `storage`. Columns and plans of
+//! earlier releases have [`LEGACY_NUMERIC`]. [`NumericReader`] reads all of them, and integers.
 
 mod arithmetic;
 mod column;
@@ -23,7 +24,8 @@ use std::cmp::Ordering;
 
 /// The Arrow type of numbers with a scale per value. Nothing else is kept in it.
 pub const NUMERIC: DataType = DataType::BinaryView;
-/// `numeric` up to release cabf067: 38 digits on each side of the point, read without trailing zeros.
+/// `numeric` up to release cabf067: 38 digits on each side of the point, read without trailing
+/// zeros.
 pub const LEGACY_NUMERIC: DataType = DataType::Decimal256(76, 38);
 /// NaN in a `Decimal128`. It sorts above all numbers and equals itself, as in PostgreSQL.
 pub const DECIMAL_NAN: i128 = i128::MAX;
@@ -72,7 +74,8 @@ impl NumberType for DataType {
     }
 }
 
-/// A number is its coefficient divided by ten to the power of its scale. `==` tells `1.0` from `1.00`; [`Numeric::compare`] does not.
+/// A number is its coefficient divided by ten to the power of its scale. `==` tells `1.0` from
+/// `1.00`; [`Numeric::compare`] does not.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Numeric {
     /// The coefficient is not `i128::MIN`.
@@ -221,7 +224,8 @@ impl Numeric {
         self.coefficient() * power_of_ten(scale - self.scale())
     }
 
-    /// The smallest power of ten above the magnitude, if that is not zero: 3 for 123.4, -1 for 0.05.
+    /// The smallest power of ten above the magnitude, if that is not zero: 3 for 123.4, -1 for
+    /// 0.05.
     pub fn exponent(&self) -> i64 {
         match self {
             Numeric::Small(coefficient, _) if *coefficient != 0 => {

@@ -1,6 +1,7 @@
 //! The stored bytes of a number, as docs/FORMAT.md defines them. They sort by value, then by scale.
 //!
-//! A number of up to 18 significant digits takes 12 bytes, which Arrow keeps inside the view. Such a column is one array of 128-bit integers.
+//! A number of up to 18 significant digits takes 12 bytes, which Arrow keeps inside the view. Such
+//! a column is one array of 128-bit integers.
 
 use super::{MAX_SCALE, Numeric, POWERS_OF_TEN, Rounding};
 use crate::{Error, Result, SqlState};
@@ -19,7 +20,8 @@ const HEAD_MASK: u128 = (1 << (8 * HEAD_BYTES)) - 1;
 const SCALE_BYTES: usize = 2;
 const INLINE_BYTES: usize = HEAD_BYTES + SCALE_BYTES;
 
-/// The classes of values that are not negative. That of a positive number is its exponent plus the bias.
+/// The classes of values that are not negative. That of a positive number is its exponent plus the
+/// bias.
 const ZERO: i64 = 1 << 18;
 const EXPONENT_BIAS: i64 = ZERO + MAX_SCALE;
 const INFINITY: i64 = NAN - 1;
@@ -83,7 +85,8 @@ impl Numeric {
         }
     }
 
-    /// Reads stored bytes. The scale is raised to what the digits need. The empty bytes below a NULL are zero.
+    /// Reads stored bytes. The scale is raised to what the digits need. The empty bytes below a
+    /// NULL are zero.
     pub fn decode(bytes: &[u8]) -> Numeric {
         let Some((body, scale)) =
             bytes.split_last_chunk::<SCALE_BYTES>().filter(|_| bytes.len() >= INLINE_BYTES)
@@ -125,8 +128,9 @@ impl Numeric {
     }
 }
 
-/// For 10^n: the inverse of 5^n modulo 2^64, and the largest quotient. Multiplying by the inverse and rotating by n bits divides a
-/// multiple of 10^n, and takes any other number above that quotient.
+/// For 10^n: the inverse of 5^n modulo 2^64, and the largest quotient. Multiplying by the inverse
+/// and rotating by n bits divides a multiple of 10^n, and takes any other number above that
+/// quotient.
 const EXACT_DIVISORS: [(u64, u64); LIMB_DIGITS] = {
     const INVERSE_OF_FIVE: u64 = 0xcccc_cccc_cccc_cccd;
     let mut all = [(1, u64::MAX); LIMB_DIGITS];

@@ -1,4 +1,5 @@
-//! Roots, logarithms and powers at the scales of PostgreSQL 15. Series are summed in binary fixed point with guard bits.
+//! Roots, logarithms and powers at the scales of PostgreSQL 15. Series are summed in binary fixed
+//! point with guard bits.
 
 use super::Numeric::{self, Infinity, NaN, NegativeInfinity, Small};
 use super::Rounding::{HalfAwayFromZero, TowardZero};
@@ -115,7 +116,8 @@ impl Numeric {
             _ if estimate >= MAX_EXP_ARGUMENT => Err(overflow()),
             _ if estimate <= -MAX_EXP_ARGUMENT => Ok(Small(0, scale as u32)),
             _ => {
-                // Near zero, results lie close to ties. PostgreSQL decides those on 8 further digits.
+                // Near zero, results lie close to ties. PostgreSQL decides those on 8 further
+                // digits.
                 let digits = if estimate.abs() <= 0.01 { scale + 8 } else { scale };
                 let point = FixedPoint::for_digits(digits + weight.max(0));
                 let value =
@@ -258,7 +260,8 @@ impl Numeric {
         if self.compare(&Numeric::ONE).is_eq() {
             return Ok(self.rescaled(result_scale(0, &[self, exponent]), TowardZero));
         }
-        // The scale follows from an estimate of eight digits, which decides it where the result is a power of ten.
+        // The scale follows from an estimate of eight digits, which decides it where the result is
+        // a power of ten.
         let rough_scale = (8 - self.ln_weight()).max(0);
         let estimate = self
             .ln_at(rough_scale)

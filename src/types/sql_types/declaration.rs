@@ -1,4 +1,5 @@
-//! A SQL type with its modifiers. Its methods match all variants, so that the compiler finds what a new type needs.
+//! A SQL type with its modifiers. Its methods match all variants, so that the compiler finds what a
+//! new type needs.
 
 use super::pg_types::*;
 use super::{
@@ -316,7 +317,8 @@ impl SqlType {
         }
     }
 
-    /// A value's text as a constant in SQL. It has a cast unless it would be read as this type without one.
+    /// A value's text as a constant in SQL. It has a cast unless it would be read as this type
+    /// without one.
     pub fn constant(&self, value: &str) -> String {
         match self {
             S::Boolean => (value == "t").to_string(),

@@ -1,7 +1,8 @@
 //! SQL types, and the Arrow types that store them.
 //!
-//! [`SqlType`] is what a user has declared. Several share one Arrow type, such as `text` and `varchar`. The functions here name an Arrow
-//! type by its default SQL type, where no declaration is known.
+//! [`SqlType`] is what a user has declared. Several share one Arrow type, such as `text` and
+//! `varchar`. The functions here name an Arrow type by its default SQL type, where no declaration
+//! is known.
 
 mod declaration;
 mod interval_fields;
@@ -74,13 +75,15 @@ pub fn legacy_storage(of: &DataType) -> DataType {
     })
 }
 
-/// The name that Postgres' `format_type` gives: `bigint`, `character varying`, `timestamp without time zone`, `integer[]`.
+/// The name that Postgres' `format_type` gives: `bigint`, `character varying`,
+/// `timestamp without time zone`, `integer[]`.
 pub fn sql_name(data_type: &DataType) -> String {
     SqlType::of(data_type).to_string()
 }
 
-/// The short name, without blanks: `int8`, `text`, `timestamptz`, `numeric(10,2)`, `int4[]`. What differs in Arrow and has a name of its own
-/// in SQL reads back as the same type: see [`parse_name`].
+/// The short name, without blanks: `int8`, `text`, `timestamptz`, `numeric(10,2)`, `int4[]`. What
+/// differs in Arrow and has a name of its own in SQL reads back as the same type: see
+/// [`parse_name`].
 pub fn short_name(data_type: &DataType) -> String {
     use DataType as T;
     match data_type {
@@ -145,8 +148,8 @@ fn precision(unit: &TimeUnit) -> &'static str {
     }
 }
 
-/// The Arrow type of an SQL type name (any spelling of Postgres, case and blanks do not matter, `struct<name:type,...>` too);
-/// `None`: no such type.
+/// The Arrow type of an SQL type name (any spelling of Postgres, case and blanks do not matter,
+/// `struct<name:type,...>` too); `None`: no such type.
 pub fn parse_name(name: &str) -> Option<DataType> {
     let name = name.trim();
     if let Some(element) = name.strip_suffix("[]") {

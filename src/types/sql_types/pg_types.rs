@@ -92,7 +92,8 @@ pg_types! {
     PG_DATERANGE = 3912, 3913, -1, "daterange";
     /// `int8range`
     PG_INT8RANGE = 3926, 3927, -1, "int8range";
-    /// `vector`. In PostgreSQL an extension's type has no fixed number, so clients look it up by name.
+    /// `vector`. In PostgreSQL an extension's type has no fixed number, so clients look it up by
+    /// name.
     PG_VECTOR = 14_500, 14_501, -1, "vector";
     /// `halfvec`
     PG_HALFVEC = 14_502, 14_503, -1, "halfvec";

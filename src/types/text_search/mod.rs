@@ -1,4 +1,5 @@
-//! The values of full-text search: `tsvector` and `tsquery`. Each is stored as a struct whose one binary field names the type.
+//! The values of full-text search: `tsvector` and `tsquery`. Each is stored as a struct whose one
+//! binary field names the type.
 
 mod query;
 mod syntax;

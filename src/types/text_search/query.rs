@@ -1,6 +1,7 @@
 //! `tsquery`: lexemes under the operators `!`, `&`, `|` and `<N>`.
 //!
-//! A query is a list in postfix order, so nothing that walks it recurses. It is stored in PostgreSQL's binary form, which is that list reversed.
+//! A query is a list in postfix order, so nothing that walks it recurses. It is stored in
+//! PostgreSQL's binary form, which is that list reversed.
 
 use super::{MAX_LEXEME_BYTES, take_number, take_terminated, write_quoted};
 use crate::{Error, Result, SqlState};
@@ -46,10 +47,17 @@ impl QueryItem {
     }
 
     pub fn phrase(distance: i64) -> Result<Self> {
-        u16::try_from(distance).ok().filter(|distance| *distance <= MAX_DISTANCE).map(QueryItem::Phrase).ok_or_else(|| {
-            let message = format!("distance in phrase operator must be an integer value between zero and {MAX_DISTANCE} inclusive");
-            Error::user(SqlState::INVALID_PARAMETER_VALUE, message)
-        })
+        u16::try_from(distance)
+            .ok()
+            .filter(|distance| *distance <= MAX_DISTANCE)
+            .map(QueryItem::Phrase)
+            .ok_or_else(|| {
+                let message = format!(
+                    "distance in phrase operator must be an integer value between zero and \
+                     {MAX_DISTANCE} inclusive"
+                );
+                Error::user(SqlState::INVALID_PARAMETER_VALUE, message)
+            })
     }
 
     fn precedence(&self) -> u8 {
@@ -80,7 +88,8 @@ impl TsQuery {
         })
     }
 
-    /// Computes a value from the leaves up. `step` gets an item's position, and its left and right operand; that of `!` is the right one.
+    /// Computes a value from the leaves up. `step` gets an item's position, and its left and right
+    /// operand; that of `!` is the right one.
     pub fn fold<T>(
         &self,
         mut step: impl FnMut(usize, &QueryItem, Option<T>, Option<T>) -> T,
@@ -217,14 +226,16 @@ fn write_operand(operand: &QueryOperand, out: &mut Vec<u8>) {
     );
 }
 
-/// A subtree under construction, and the stop words that were removed at its two ends, as a distance.
+/// A subtree under construction, and the stop words that were removed at its two ends, as a
+/// distance.
 #[derive(Clone, Copy, Default)]
 struct PartialQuery {
     has_items: bool,
     gaps: [u16; 2],
 }
 
-/// Builds a query from operands and operators, and removes its stop words. A phrase keeps the distances that they have taken up.
+/// Builds a query from operands and operators, and removes its stop words. A phrase keeps the
+/// distances that they have taken up.
 #[derive(Default)]
 pub struct QueryBuilder {
     items: Vec<QueryItem>,

@@ -1,6 +1,7 @@
 //! `tsvector`: sorted, distinct lexemes with their positions.
 //!
-//! The bytes sort as PostgreSQL sorts the values, and allow a binary search. `docs/FORMAT.md` has the layout.
+//! The bytes sort as PostgreSQL sorts the values, and allow a binary search. `docs/FORMAT.md` has
+//! the layout.
 
 use super::{take_number, take_terminated, write_quoted};
 use crate::{Error, Result, SqlState};

@@ -344,7 +344,8 @@ pub fn parse_time(data_type: &DataType, text: &str) -> Result<i64> {
     })
 }
 
-/// `zone` applies to a text that names none. Without it the type has no time zone, and that of the text is ignored.
+/// `zone` applies to a text that names none. Without it the type has no time zone, and that of the
+/// text is ignored.
 pub fn parse_timestamp(data_type: &DataType, text: &str, zone: Option<Zone>) -> Result<i64> {
     let in_utc = text.strip_suffix('Z').or_else(|| text.strip_suffix("+00"));
     if let Some(local) = iso_timestamp(in_utc.unwrap_or(text).as_bytes()) {
@@ -364,7 +365,8 @@ pub fn parse_timestamp(data_type: &DataType, text: &str, zone: Option<Zone>) -> 
     })
 }
 
-/// `default_offset` applies to a text that names no zone. A zone with daylight saving time needs a date.
+/// `default_offset` applies to a text that names no zone. A zone with daylight saving time needs a
+/// date.
 pub fn parse_timetz(text: &str, default_offset: i32) -> Result<ZonedTime> {
     let micros = parse_time(&TIMETZ, text)?;
     parse(&TIMETZ, text, |fields| {

@@ -4,7 +4,8 @@ use crate::value_parse::invalid;
 use crate::{Error, Result, SqlState};
 use arrow::datatypes::{DataType, IntervalMonthDayNano};
 
-/// Postgres' own style (`1 year -2 mons +3 days -04:05:06.5`), verbose (`@ 1 day ago`), and ISO 8601 with designators (`P1Y2M3DT4H5M6S`).
+/// Postgres' own style (`1 year -2 mons +3 days -04:05:06.5`), verbose (`@ 1 day ago`), and ISO
+/// 8601 with designators (`P1Y2M3DT4H5M6S`).
 pub fn parse_interval(data_type: &DataType, text: &str) -> Result<IntervalMonthDayNano> {
     let wrong = || invalid(data_type, text);
     let overflow =
@@ -82,7 +83,8 @@ fn iso_interval(text: &str, sum: &mut IntervalSum) -> Option<()> {
     if date.is_empty() && time.is_empty() {
         return None;
     }
-    // The alternative format: `P0001-02-03T04:05:06` or `P00010203T040506`. Each half may use either format.
+    // The alternative format: `P0001-02-03T04:05:06` or `P00010203T040506`. Each half may use
+    // either format.
     let is_alternative = |half: &str| {
         !half.is_empty() && half.is_ascii() && !half.contains(|c: char| c.is_ascii_alphabetic())
     };

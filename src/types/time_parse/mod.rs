@@ -11,7 +11,8 @@ use crate::value_text::civil_from_days;
 /// 2000-01-01 in microseconds since the Unix epoch. PostgreSQL counts from there.
 pub const POSTGRES_EPOCH: i64 = 10_957 * 86_400_000_000;
 
-/// Rounds to `digits` fractional digits of a second, halves away from `origin`. The infinities stay.
+/// Rounds to `digits` fractional digits of a second, halves away from `origin`. The infinities
+/// stay.
 pub fn round_micros(micros: i64, digits: i32, origin: i64) -> i64 {
     let unit = 10i64.pow(6 - digits.clamp(0, 6).unsigned_abs());
     let rest = micros.rem_euclid(unit);
@@ -23,7 +24,8 @@ pub fn round_micros(micros: i64, digits: i32, origin: i64) -> i64 {
     }
 }
 
-/// The usual name of a unit of time, given any of PostgreSQL's spellings in lower case. Other words are returned as they are.
+/// The usual name of a unit of time, given any of PostgreSQL's spellings in lower case. Other words
+/// are returned as they are.
 pub fn unit(spelling: &str) -> &str {
     match spelling {
         "microseconds" | "microsecon" | "us" | "usec" | "usecs" | "usecond" | "useconds" => {
@@ -50,7 +52,8 @@ pub fn unit(spelling: &str) -> &str {
     }
 }
 
-/// Days of a date of the proleptic calendar since the Unix epoch (Hinnant's `days_from_civil`); `None`: no such day.
+/// Days of a date of the proleptic calendar since the Unix epoch (Hinnant's `days_from_civil`);
+/// `None`: no such day.
 pub fn days_from_civil(year: i64, month: u32, day: u32) -> Option<i64> {
     if !(1..=12).contains(&month)
         || !(1..=31).contains(&day)

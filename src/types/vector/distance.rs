@@ -1,7 +1,7 @@
 //! Distances between vectors of one length.
 //!
-//! Sums are taken in a fixed number of lanes and without fused multiplication, so every processor gives the same bits. A view relies on
-//! that when it retracts a distance on another machine.
+//! Sums are taken in a fixed number of lanes and without fused multiplication, so every processor
+//! gives the same bits. A view relies on that when it retracts a distance on another machine.
 
 use super::simd_unsafe::block_sum;
 use serde::{Deserialize, Serialize};
@@ -37,7 +37,8 @@ impl DistanceTerm {
         }
     }
 
-    /// Sums blocks lane by lane, then adds the upper half of the lanes to the lower until one is left.
+    /// Sums blocks lane by lane, then adds the upper half of the lanes to the lower until one is
+    /// left.
     pub(super) fn portable_sum(self, a: &[[f32; 32]], b: &[[f32; 32]]) -> f32 {
         let mut lanes = [0f32; 32];
         for (a, b) in a.iter().zip(b) {
@@ -111,7 +112,8 @@ impl DistanceMetric {
         if value.is_nan() { f64::NAN } else { value + 0.0 }
     }
 
-    /// A vector as an index holds it: of length 1 for the cosine. `None` if it has no distance to anything.
+    /// A vector as an index holds it: of length 1 for the cosine. `None` if it has no distance to
+    /// anything.
     pub fn prepared(self, vector: &[f32]) -> Option<Vec<f32>> {
         let length = if self == DistanceMetric::Cosine { norm(vector) } else { 1.0 };
         (length > 0.0)

@@ -1,6 +1,7 @@
 //! `halfvec`: a vector whose elements are rounded to 16-bit floats.
 //!
-//! They are stored widened to 32 bits, so keys, distances and indexes treat both types alike. The name of the Arrow element tells them apart.
+//! They are stored widened to 32 bits, so keys, distances and indexes treat both types alike. The
+//! name of the Arrow element tells them apart.
 
 use super::{VectorColumn, VectorType};
 use crate::value_text::write_float;
@@ -62,7 +63,8 @@ impl VectorType {
         Ok(self.column(fitted.collect::<Result<Vec<_>>>()?))
     }
 
-    /// Appends the binary form of the wire: the length in 16 bits, 16 unused bits, and the elements.
+    /// Appends the binary form of the wire: the length in 16 bits, 16 unused bits, and the
+    /// elements.
     pub fn write_wire(self, values: &[f32], out: &mut Vec<u8>) {
         out.extend(((values.len() as u32) << 16).to_be_bytes());
         match self {

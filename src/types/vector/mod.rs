@@ -1,6 +1,8 @@
-//! `vector` and `halfvec`, with pgvector's text form, wire form and errors: lists of finite floats, without negative zero.
+//! `vector` and `halfvec`, with pgvector's text form, wire form and errors: lists of finite floats,
+//! without negative zero.
 //!
-//! Their Arrow type is the large list, which SQL arrays never use. The length is not part of that type; a column declares it.
+//! Their Arrow type is the large list, which SQL arrays never use. The length is not part of that
+//! type; a column declares it.
 
 mod distance;
 mod half;

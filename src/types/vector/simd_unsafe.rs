@@ -38,7 +38,8 @@ mod avx2 {
         let mut lanes = [_mm256_setzero_ps(); 4];
         for (a, b) in a.iter().zip(b) {
             for (at, lane) in lanes.iter_mut().enumerate() {
-                // SAFETY: a block has 8 values from each of these offsets on, and the loads need no alignment.
+                // SAFETY: a block has 8 values from each of these offsets on, and the loads need no
+                // alignment.
                 let (a, b) = unsafe {
                     (
                         _mm256_loadu_ps(a.as_ptr().add(8 * at)),

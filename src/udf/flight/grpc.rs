@@ -1,4 +1,5 @@
-//! The little of gRPC that a function server needs: one HTTP/2 connection, and calls whose messages are all known at the start.
+//! The little of gRPC that a function server needs: one HTTP/2 connection, and calls whose messages
+//! are all known at the start.
 
 use bytes::{Buf, BufMut, Bytes};
 use eddyline_env::spawn;
@@ -14,8 +15,9 @@ use tokio_rustls::rustls::{self, ClientConfig, RootCertStore};
 
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
 const WINDOW_BYTES: u32 = 4 << 20;
-/// CANCELLED, DEADLINE_EXCEEDED, PERMISSION_DENIED, RESOURCE_EXHAUSTED, ABORTED, UNAVAILABLE and UNAUTHENTICATED.
-/// An exception in a handler may become any other status: Python's KeyError is NOT_FOUND.
+/// CANCELLED, DEADLINE_EXCEEDED, PERMISSION_DENIED, RESOURCE_EXHAUSTED, ABORTED, UNAVAILABLE and
+/// UNAUTHENTICATED. An exception in a handler may become any other status: Python's KeyError is
+/// NOT_FOUND.
 const TRANSPORT_STATUSES: [&str; 7] = ["1", "4", "7", "8", "10", "14", "16"];
 
 pub(super) enum GrpcError {

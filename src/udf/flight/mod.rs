@@ -1,4 +1,5 @@
-//! A function on a server that speaks RisingWave's protocol for external functions, version 2, over Arrow Flight.
+//! A function on a server that speaks RisingWave's protocol for external functions, version 2, over
+//! Arrow Flight.
 
 mod grpc;
 
@@ -198,7 +199,8 @@ impl FlightClient {
         )))
     }
 
-    /// An array of results for each row, from the rows of a table function. `None` if their numbers are wrong.
+    /// An array of results for each row, from the rows of a table function. `None` if their numbers
+    /// are wrong.
     fn grouped(&self, numbers: &ArrayRef, values: &ArrayRef, rows: usize) -> Option<ArrayRef> {
         let numbers = numbers.as_primitive_opt::<Int32Type>()?.values();
         let mut lengths = vec![0; rows];

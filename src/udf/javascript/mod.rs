@@ -1,6 +1,8 @@
-//! A JavaScript function in QuickJS, on a thread of its own. The engine has no modules, files, network or timers.
+//! A JavaScript function in QuickJS, on a thread of its own. The engine has no modules, files,
+//! network or timers.
 //!
-//! `prelude.js` makes one callable of each kind of function, and `values` converts arguments and results.
+//! `prelude.js` makes one callable of each kind of function, and `values` converts arguments and
+//! results.
 
 mod values;
 
@@ -27,7 +29,8 @@ const SCRIPT_STACK_BYTES: usize = (1 << 20) * eddyline_env::spawn::STACK_FACTOR;
 const THREAD_STACK_BYTES: usize = 8 * SCRIPT_STACK_BYTES;
 /// A request returns early when its results have this size.
 const RESULT_BYTES: usize = 64 << 20;
-/// Some built-in functions cannot be interrupted. The thread is abandoned when a call is overdue by this much.
+/// Some built-in functions cannot be interrupted. The thread is abandoned when a call is overdue by
+/// this much.
 const GRACE: Duration = Duration::from_secs(2);
 /// A function is not started again while it has so many abandoned threads.
 const MAX_ABANDONED: usize = 2;
@@ -204,7 +207,8 @@ fn run(
     });
 }
 
-/// A module that exports the function as `eddyline_exports`. A body without `export` or a function of that name is a function's body.
+/// A module that exports the function as `eddyline_exports`. A body without `export` or a function
+/// of that name is a function's body.
 fn module_source(routine: &Routine) -> String {
     let Routine { function, definition, .. } = routine;
     let (name, body) = (&function.name, &function.body);

@@ -303,7 +303,8 @@ impl ResultShape {
     }
 }
 
-/// Copies results out of the engine. A value may be much larger than its memory there, by sharing parts or by having holes.
+/// Copies results out of the engine. A value may be much larger than its memory there, by sharing
+/// parts or by having holes.
 struct ResultValueReader<'a, 'js> {
     intrinsics: &'a Intrinsics<'js>,
     bytes: usize,

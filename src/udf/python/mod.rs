@@ -1,6 +1,7 @@
 //! A Python function in a process of its own, which runs `worker.py`.
 //!
-//! A message in either direction is one byte for its kind, four for its length in little-endian order, and a payload.
+//! A message in either direction is one byte for its kind, four for its length in little-endian
+//! order, and a payload.
 
 use crate::runtime::{self, Batch, BatchOutcome, FailurePolicy, FunctionRuntime};
 use crate::wire;
@@ -44,7 +45,8 @@ fn command(program: &str) -> Command {
     {
         command.env_remove(name);
     }
-    // Workers run in parallel already. Thread pools and Arrow's own allocator would reserve much of the memory limit.
+    // Workers run in parallel already. Thread pools and Arrow's own allocator would reserve much of
+    // the memory limit.
     for (name, value) in [
         ("OMP_NUM_THREADS", "1"),
         ("OPENBLAS_NUM_THREADS", "1"),

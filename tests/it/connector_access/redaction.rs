@@ -1,4 +1,5 @@
-//! Credentials appear in no result, error, log, metric or diagnosis, and redaction changes nothing else.
+//! Credentials appear in no result, error, log, metric or diagnosis, and redaction changes nothing
+//! else.
 
 use super::{MARKER, Mock, USER};
 use crate::harness::http::request_with;
@@ -85,7 +86,14 @@ async fn no_credential_is_shown_anywhere() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = TestServer::start_logging_to(&dir.path().join("data"), &dir.path().join("log"));
     let root = server.connect().await;
-    run(&root, &format!("{USER}; ALTER USER root PASSWORD 'root'; ALTER USER u PASSWORD 'u'; CREATE USER other PASSWORD '{MARKER}'")).await;
+    run(
+        &root,
+        &format!(
+            "{USER}; ALTER USER root PASSWORD 'root'; ALTER USER u PASSWORD 'u'; CREATE USER \
+             other PASSWORD '{MARKER}'"
+        ),
+    )
+    .await;
     let user = login(&server, "u", "u").await.expect("logs in");
     let web = Mock::refusing();
     let redis = Mock::redis();
@@ -145,8 +153,23 @@ async fn no_credential_is_shown_anywhere() {
         ),
     ];
     run(&root, &format!("CREATE SECRET address AS '{url}'")).await;
-    run(&root, &format!("CREATE CONNECTION model WITH (api_base = 'http://{}', model = 'm', api_key = '{MARKER}')", web.address)).await;
-    run(&root, &format!("CREATE FUNCTION embed(text) RETURNS vector LANGUAGE sql AS $$ SELECT openai_embedding('{model}', $1) $$")).await;
+    run(
+        &root,
+        &format!(
+            "CREATE CONNECTION model WITH (api_base = 'http://{}', model = 'm', api_key = \
+             '{MARKER}')",
+            web.address
+        ),
+    )
+    .await;
+    run(
+        &root,
+        &format!(
+            "CREATE FUNCTION embed(text) RETURNS vector LANGUAGE sql AS $$ SELECT \
+             openai_embedding('{model}', $1) $$"
+        ),
+    )
+    .await;
     for (kind, name, rest) in &relations {
         run(&root, &format!("CREATE {kind} {name} {rest}")).await;
     }
@@ -162,9 +185,12 @@ async fn no_credential_is_shown_anywhere() {
         |rows| rows == [["2"]],
     )
     .await;
-    until(&root, "SELECT count(reason) FROM eddy_catalog.jobs WHERE name IN ('from_bucket', 'embedded', 'connected')", |rows| {
-        rows == [["3"]]
-    })
+    until(
+        &root,
+        "SELECT count(reason) FROM eddy_catalog.jobs WHERE name IN ('from_bucket', 'embedded', \
+         'connected')",
+        |rows| rows == [["3"]],
+    )
     .await;
     assert!(
         web.received().contains(MARKER) && redis.received().contains(MARKER),
@@ -176,7 +202,8 @@ async fn no_credential_is_shown_anywhere() {
         for sql in [
             format!("CREATE CONNECTION c{at} WITH ({name} = '{value}')"),
             format!(
-                "CREATE SOURCE u.s (a int) WITH (connector = 'datagen') FORMAT PLAIN ENCODE JSON ({name} = E'{value}')"
+                "CREATE SOURCE u.s (a int) WITH (connector = 'datagen') FORMAT PLAIN ENCODE JSON \
+                 ({name} = E'{value}')"
             ),
             format!("ALTER SINK cache SET {name} TO '{value}'"),
             format!(
@@ -190,7 +217,8 @@ async fn no_credential_is_shown_anywhere() {
         }
     }
     let registry = format!(
-        "CREATE SOURCE u.s (*) WITH (connector = 'kafka', topic = 't', properties.bootstrap.server = '{}') FORMAT PLAIN ENCODE AVRO (schema.registry = '{url}')",
+        "CREATE SOURCE u.s (*) WITH (connector = 'kafka', topic = 't', \
+         properties.bootstrap.server = '{}') FORMAT PLAIN ENCODE AVRO (schema.registry = '{url}')",
         web.address
     );
     let mut statements = vec![registry];
@@ -225,7 +253,8 @@ async fn no_credential_is_shown_anywhere() {
     statements.push("EXPLAIN ANALYZE MATERIALIZED VIEW embedded".into());
     statements.push("SELECT pg_get_viewdef(oid) FROM pg_class WHERE relkind IN ('v', 'm')".into());
     statements.push("SELECT pg_get_functiondef(oid) FROM pg_proc WHERE proname = 'embed'".into());
-    let tables = "SELECT table_schema || '.' || table_name FROM information_schema.tables WHERE table_schema NOT IN ('public', 'u')";
+    let tables = "SELECT table_schema || '.' || table_name FROM information_schema.tables WHERE \
+                  table_schema NOT IN ('public', 'u')";
     let more = [
         "pg_views",
         "pg_matviews",
@@ -297,7 +326,8 @@ async fn a_query_is_stored_as_written() {
     let server = TestServer::start(dir.path());
     let root = server.connect().await;
     let table = "CREATE TABLE t (is_secret boolean, password text CHECK (password = 'a'))";
-    let sink = "CREATE SINK s AS SELECT * FROM t WHERE is_secret = false AND password = 'a' WITH (connector = 'blackhole')";
+    let sink = "CREATE SINK s AS SELECT * FROM t WHERE is_secret = false AND password = 'a' WITH \
+                (connector = 'blackhole')";
     run(&root, &format!("{table}; {sink}")).await;
     assert_eq!(rows(&root, "SHOW CREATE TABLE t").await[0][1], table);
     assert_eq!(rows(&root, "SHOW CREATE SINK s").await[0][1], sink);

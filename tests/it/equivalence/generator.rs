@@ -131,13 +131,16 @@ impl ViewGenerator {
         let s = self.seed;
         vec![
             format!(
-                "CREATE TABLE s{s}_t1 (id INT PRIMARY KEY, a INT, b BIGINT, s VARCHAR, x DOUBLE PRECISION, at TIMESTAMP)"
+                "CREATE TABLE s{s}_t1 (id INT PRIMARY KEY, a INT, b BIGINT, s VARCHAR, x DOUBLE \
+                 PRECISION, at TIMESTAMP)"
             ),
             format!(
-                "CREATE TABLE s{s}_t2 (id INT, k INT, f BOOLEAN, s VARCHAR, j JSONB, u UUID, PRIMARY KEY (id, k))"
+                "CREATE TABLE s{s}_t2 (id INT, k INT, f BOOLEAN, s VARCHAR, j JSONB, u UUID, \
+                 PRIMARY KEY (id, k))"
             ),
             format!(
-                "CREATE TABLE s{s}_t3 (k INT, v BIGINT, f BOOLEAN, n NUMERIC(12, 2), x DOUBLE PRECISION, l INT[], z TIMESTAMPTZ)"
+                "CREATE TABLE s{s}_t3 (k INT, v BIGINT, f BOOLEAN, n NUMERIC(12, 2), x DOUBLE \
+                 PRECISION, l INT[], z TIMESTAMPTZ)"
             ),
             format!("CREATE TYPE s{s}_size AS ENUM ('s', 'm', 'l')"),
         ]
@@ -200,7 +203,8 @@ impl ViewGenerator {
         }
     }
 
-    /// A few INSERTs, UPDATEs and DELETEs: one by one, in a block that commits or not, or as one text.
+    /// A few INSERTs, UPDATEs and DELETEs: one by one, in a block that commits or not, or as one
+    /// text.
     pub fn changes(&mut self) -> Vec<RandomDml> {
         let all: Vec<RandomDml> = (0..1 + self.below(4)).map(|_| self.change()).collect();
         let (begin, end) = match self.below(10) {
@@ -371,7 +375,8 @@ impl ViewGenerator {
                 .iter()
                 .map(|v| InputRelation { name: v.name.clone(), columns: v.columns.clone() }),
         );
-        // Cross joins and correlated subqueries read only tables: stacked on views, their size would explode.
+        // Cross joins and correlated subqueries read only tables: stacked on views, their size
+        // would explode.
         let tables = self.tables.clone();
         let (query, columns) = match self.below(19) {
             15.. => self.typed(&tables),
@@ -395,7 +400,8 @@ impl ViewGenerator {
         format!("SELECT * FROM ({query}) q WHERE {column} = {}", self.below(4))
     }
 
-    /// The select list and the ORDER BY of a query over a view. Only the keys are shown, so tied rows look alike.
+    /// The select list and the ORDER BY of a query over a view. Only the keys are shown, so tied
+    /// rows look alike.
     pub fn sort_keys(&mut self, view: &RandomView) -> Option<(String, String)> {
         let mut names: Vec<&str> = view
             .columns

@@ -1,4 +1,5 @@
-//! Random queries over rows in order: first rows, ranks, window functions, aggregates with an order, grouping sets, elements of lists.
+//! Random queries over rows in order: first rows, ranks, window functions, aggregates with an
+//! order, grouping sets, elements of lists.
 //! Every ordering ends with all columns, so only identical rows are tied.
 
 use super::generator::{InputRelation, TypedColumns, ValueKind, ViewGenerator};
@@ -124,7 +125,8 @@ impl ViewGenerator {
             items.push(format!("{name} AS c{i}"));
             columns.push((format!("c{i}"), of));
         }
-        // Which of two equal rows comes first is left to chance: for one window that makes no difference, for two it does.
+        // Which of two equal rows comes first is left to chance: for one window that makes no
+        // difference, for two it does.
         let all_differ = input.name.ends_with("_t1") || input.name.ends_with("_t2");
         let mut window = (self.partition(input), self.total(input));
         for i in 0..1 + self.below(3) {
@@ -185,7 +187,8 @@ impl ViewGenerator {
         let call = *self.pick(&["sum", "max", "count"]);
         let filter = if self.chance(20) { " WHERE 1 = 0" } else { "" };
         let query = format!(
-            "SELECT {a} AS c0, {b} AS c1, count(*) AS c2, {call}({number}) AS c3, grouping({a}, {b}) AS c4 FROM {}{filter} GROUP BY {sets}",
+            "SELECT {a} AS c0, {b} AS c1, count(*) AS c2, {call}({number}) AS c3, grouping({a}, \
+             {b}) AS c4 FROM {}{filter} GROUP BY {sets}",
             input.name
         );
         let numbers = (2..5).map(|i| (format!("c{i}"), ValueKind::Int));

@@ -3,7 +3,8 @@
 use super::generator::{InputRelation, TypedColumns, ValueKind, ViewGenerator};
 
 impl ViewGenerator {
-    /// Values come from columns only, so each of these ends: with UNION because there are finitely many rows, with UNION ALL because of a depth.
+    /// Values come from columns only, so each of these ends: with UNION because there are finitely
+    /// many rows, with UNION ALL because of a depth.
     pub fn recursive(&mut self, inputs: &[InputRelation]) -> (String, TypedColumns) {
         // Without numbers to lead somewhere every row would lead to all rows.
         let inputs: Vec<InputRelation> = inputs
@@ -58,7 +59,8 @@ impl ViewGenerator {
         );
         let union = if all { "UNION ALL" } else { "UNION" };
         let with = format!(
-            "WITH RECURSIVE walk AS (SELECT {a} AS a, {b} AS b{depth} FROM {}{filter} {union} {term})",
+            "WITH RECURSIVE walk AS (SELECT {a} AS a, {b} AS b{depth} FROM {}{filter} {union} \
+             {term})",
             first.name
         );
         let columns =

@@ -1,4 +1,5 @@
-//! Random subqueries: as conditions, as values, in FROM; correlated by equality, by order, by both, at any depth.
+//! Random subqueries: as conditions, as values, in FROM; correlated by equality, by order, by both,
+//! at any depth.
 
 use super::generator::{InputRelation, TypedColumns, ValueKind, ViewGenerator};
 

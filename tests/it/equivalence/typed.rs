@@ -1,4 +1,5 @@
-//! Random queries that put a value of any type through a construct: keys, orders, frames, rows and arrays. Results are cast to text.
+//! Random queries that put a value of any type through a construct: keys, orders, frames, rows and
+//! arrays. Results are cast to text.
 
 use super::generator::{InputRelation, TypedColumns, ValueKind, ViewGenerator};
 
@@ -64,14 +65,31 @@ impl ViewGenerator {
         let query = match self.below(13) {
             0..=2 => format!("SELECT n, {call} {} FROM r", self.frame()),
             3 => format!("SELECT n, {call} FILTER (WHERE n <> 1) FROM r GROUP BY ROLLUP (n)"),
-            4 => "SELECT rank() OVER (ORDER BY count(*), grouping(v)), v FROM r GROUP BY CUBE (v)".to_owned(),
+            4 => "SELECT rank() OVER (ORDER BY count(*), grouping(v)), v FROM r GROUP BY CUBE (v)"
+                .to_owned(),
             5 => "SELECT n, v FROM r ORDER BY v DESC, n LIMIT 3".to_owned(),
-            6 => format!("SELECT count(b.*), a.v FROM r a LEFT JOIN r b ON (a.n, a.v) {op} (b.n, b.v) GROUP BY a.v"),
-            7 => format!("SELECT n, v {op} {} (SELECT v FROM r b WHERE b.n > a.n) FROM r a", self.pick(&["ANY", "ALL"])),
-            8 => format!("SELECT n, ARRAY(SELECT b.n FROM r b WHERE b.v {op} a.v ORDER BY b.v, b.n) FROM r a"),
-            9 => format!("SELECT 0, v FROM r {} SELECT 0, v FROM r WHERE n > 2", self.pick(&["UNION", "EXCEPT ALL", "INTERSECT"])),
-            10 => "SELECT count(DISTINCT v), percentile_disc(0.5) WITHIN GROUP (ORDER BY v) FROM r GROUP BY n % 2".to_owned(),
-            11 => "SELECT n, greatest(v, lag(v, abs(n) % 3) OVER (ORDER BY n, v)) FROM r".to_owned(),
+            6 => format!(
+                "SELECT count(b.*), a.v FROM r a LEFT JOIN r b ON (a.n, a.v) {op} (b.n, b.v) \
+                 GROUP BY a.v"
+            ),
+            7 => format!(
+                "SELECT n, v {op} {} (SELECT v FROM r b WHERE b.n > a.n) FROM r a",
+                self.pick(&["ANY", "ALL"])
+            ),
+            8 => format!(
+                "SELECT n, ARRAY(SELECT b.n FROM r b WHERE b.v {op} a.v ORDER BY b.v, b.n) FROM r \
+                 a"
+            ),
+            9 => format!(
+                "SELECT 0, v FROM r {} SELECT 0, v FROM r WHERE n > 2",
+                self.pick(&["UNION", "EXCEPT ALL", "INTERSECT"])
+            ),
+            10 => "SELECT count(DISTINCT v), percentile_disc(0.5) WITHIN GROUP (ORDER BY v) FROM \
+                   r GROUP BY n % 2"
+                .to_owned(),
+            11 => {
+                "SELECT n, greatest(v, lag(v, abs(n) % 3) OVER (ORDER BY n, v)) FROM r".to_owned()
+            }
             _ => "SELECT count(DISTINCT r), string_agg(v::text, ',' ORDER BY r) FROM r".to_owned(),
         };
         let rows = format!("SELECT {n} AS n, {value} AS v FROM {}", input.name);

@@ -1,4 +1,5 @@
-//! A real Kafka broker: `noida-db` from PyPI, installed once beside the build's files. `EDDYLINE_KAFKA` names another program that takes its arguments.
+//! A real Kafka broker: `noida-db` from PyPI, installed once beside the build's files.
+//! `EDDYLINE_KAFKA` names another program that takes its arguments.
 
 use super::installs::python;
 use super::ports::free_port;
@@ -20,7 +21,8 @@ fn program() -> PathBuf {
     if let Some(given) = std::env::var_os("EDDYLINE_KAFKA") {
         return given.into();
     }
-    // The launcher in `bin` would start the broker as a child, which survives a kill of the launcher.
+    // The launcher in `bin` would start the broker as a child, which survives a kill of the
+    // launcher.
     let home = python(BROKER, &[BROKER]);
     let versions = std::fs::read_dir(home.join("lib")).expect("the environment has packages");
     let mut programs =

@@ -1,4 +1,5 @@
-//! A real S3 server, SeaweedFS from the PATH or conda-forge, behind a proxy that fails a share of all requests. `EDDYLINE_WEED` names another program that takes its arguments.
+//! A real S3 server, SeaweedFS from the PATH or conda-forge, behind a proxy that fails a share of
+//! all requests. `EDDYLINE_WEED` names another program that takes its arguments.
 
 use super::TIMEOUT;
 use super::installs::{install, succeeds};
@@ -40,7 +41,8 @@ pub struct FaultyBucket {
 }
 
 impl FaultyBucket {
-    /// Starts both; of every `one_in` requests one fails. One at a time: the server takes several fixed ports.
+    /// Starts both; of every `one_in` requests one fails. One at a time: the server takes several
+    /// fixed ports.
     pub async fn start(one_in: u64) -> FaultyBucket {
         let (program, data) = (program(), tempfile::tempdir().expect("a directory"));
         let port = TcpListener::bind("127.0.0.1:0")

@@ -1,4 +1,5 @@
-//! A cluster of real processes: meta, compute, compactor and frontends, over one directory as their object store.
+//! A cluster of real processes: meta, compute, compactor and frontends, over one directory as their
+//! object store.
 
 use super::{free_address, program};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};

@@ -57,7 +57,8 @@ pub fn request_with(
     let headers: String =
         headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
     let head = format!(
-        "{method} {path} HTTP/1.1\r\nhost: eddyline\r\nconnection: close\r\ncontent-type: application/json\r\n{headers}content-length: {}\r\n\r\n",
+        "{method} {path} HTTP/1.1\r\nhost: eddyline\r\nconnection: close\r\ncontent-type: \
+         application/json\r\n{headers}content-length: {}\r\n\r\n",
         body.len()
     );
     socket

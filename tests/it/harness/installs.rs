@@ -24,7 +24,8 @@ pub fn succeeds(command: &mut Command) -> bool {
     command.stdout(Stdio::null()).status().is_ok_and(|s| s.success())
 }
 
-/// The folder that `attempt` fills, once for all test processes, and again when its `contents` change.
+/// The folder that `attempt` fills, once for all test processes, and again when its `contents`
+/// change.
 pub fn install(
     name: &str,
     contents: &str,

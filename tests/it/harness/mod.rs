@@ -1,6 +1,7 @@
 //! Starts every server process that the tests use, and has the clients that talk to them.
 //!
-//! A missing program or input fails its test. A test that may be skipped names its conditions in an `ignore` attribute.
+//! A missing program or input fails its test. A test that may be skipped names its conditions in an
+//! `ignore` attribute.
 
 pub mod broker;
 pub mod bucket;
@@ -26,7 +27,8 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// The environment variable for tests that need a file, or the object store, for each commit.
 pub const UPLOAD_EVERY_COMMIT: (&str, &str) = ("EDDYLINE_FLUSH_INTERVAL", "0s");
 
-/// An input in the folder beside the checkout. Its test is marked `#[ignore = "needs ../shared"]`, and `cargo xtask test` runs it if the folder exists.
+/// An input in the folder beside the checkout. Its test is marked `#[ignore = "needs ../shared"]`,
+/// and `cargo xtask test` runs it if the folder exists.
 pub fn shared(path: &str) -> PathBuf {
     let found = Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("shared").join(path);
     assert!(found.exists(), "../shared/{path} is missing");

@@ -1,6 +1,7 @@
 //! Ports for servers whose address must be known before they start, or must survive a restart.
 //!
-//! They lie below the ephemeral range, so the kernel assigns them to no other socket while the server is down.
+//! They lie below the ephemeral range, so the kernel assigns them to no other socket while the
+//! server is down.
 
 use parking_lot::Mutex;
 use std::net::{TcpListener, UdpSocket};
@@ -10,7 +11,8 @@ use std::ops::Range;
 const PORTS: Range<u16> = 30_000..32_760;
 const BLOCK_SIZE: u16 = 20;
 
-/// Reserves a block among all test processes. The lock is a UDP socket on its first port, held until this process exits.
+/// Reserves a block among all test processes. The lock is a UDP socket on its first port, held
+/// until this process exits.
 fn reserve_block() -> Range<u16> {
     let lock = PORTS
         .step_by(usize::from(BLOCK_SIZE))

@@ -1,7 +1,8 @@
 //! A real PostgreSQL, the reference for what SQL means.
 //!
-//! `EDDYLINE_POSTGRES='host=... user=...'` names a running server. Otherwise one is started in a temporary directory, with the programs in
-//! `TESTED_POSTGRES`, those of the machine, or those of conda-forge.
+//! `EDDYLINE_POSTGRES='host=... user=...'` names a running server. Otherwise one is started in a
+//! temporary directory, with the programs in `TESTED_POSTGRES`, those of the machine, or those of
+//! conda-forge.
 
 use super::installs::{install_in, succeeds};
 use super::{TIMEOUT, error_text, nightly};
@@ -63,7 +64,8 @@ fn programs() -> PathBuf {
 }
 
 impl PostgresServer {
-    /// A second reference for tests that have one of their own: in nightly runs, and with `EDDYLINE_POSTGRES`.
+    /// A second reference for tests that have one of their own: in nightly runs, and with
+    /// `EDDYLINE_POSTGRES`.
     pub async fn start_if_requested() -> Option<PostgresServer> {
         if nightly() || std::env::var_os("EDDYLINE_POSTGRES").is_some() {
             Some(Self::start().await)
@@ -134,7 +136,8 @@ impl PostgresServer {
             let _ = connection.await;
         });
         let fresh = format!(
-            "DROP SCHEMA IF EXISTS {schema} CASCADE; CREATE SCHEMA {schema}; SET search_path = {schema}"
+            "DROP SCHEMA IF EXISTS {schema} CASCADE; CREATE SCHEMA {schema}; SET search_path = \
+             {schema}"
         );
         client.batch_execute(&fresh).await.unwrap_or_else(|e| panic!("{}", error_text(&e)));
         client

@@ -14,7 +14,8 @@ impl PrometheusServer {
     /// Scrapes `target` every second. Returns before the server listens.
     pub fn start(dir: &Path, target: &str) -> PrometheusServer {
         let config = format!(
-            "global: {{ scrape_interval: 1s }}\nscrape_configs:\n  - job_name: eddyline\n    static_configs: [{{ targets: [\"{target}\"] }}]\n"
+            "global: {{ scrape_interval: 1s }}\nscrape_configs:\n  - job_name: eddyline\n    \
+             static_configs: [{{ targets: [\"{target}\"] }}]\n"
         );
         let file = dir.join("prometheus.yml");
         std::fs::write(&file, config).expect("written");

@@ -53,7 +53,8 @@ impl TestServer {
     pub fn start_with(data_dir: &Path, flags: &[&str], variables: &[(&str, &str)]) -> TestServer {
         let mut command = standalone(data_dir);
         command.args(["--log", "warn"]).args(flags).envs(variables.iter().copied());
-        // `EDDYLINE_TEST_STORE='s3://bucket?endpoint=...'`: the same tests with their stores there, each in a folder of its own.
+        // `EDDYLINE_TEST_STORE='s3://bucket?endpoint=...'`: the same tests with their stores there,
+        // each in a folder of its own.
         if let Ok(store) = std::env::var("EDDYLINE_TEST_STORE") {
             let (bucket, options) = store.split_once('?').unwrap_or((&store, ""));
             let folder = data_dir.to_string_lossy().replace(['/', '.'], "_");

@@ -1,7 +1,8 @@
-//! A rule for every kind of statement, catalog change, route and catalog table. The lists come from the source and from the server,
-//! so a new entry without a rule fails here.
+//! A rule for every kind of statement, catalog change, route and catalog table. The lists come from
+//! the source and from the server, so a new entry without a rule fails here.
 //!
-//! The role `u` has a schema of its own and reads `private.secrets` only through a masking view. Whatever it gets is searched for the marker.
+//! The role `u` has a schema of its own and reads `private.secrets` only through a masking view.
+//! Whatever it gets is searched for the marker.
 
 use super::MARKER;
 use crate::harness::http::request_with;
@@ -19,7 +20,8 @@ use tokio_postgres::Client;
 enum Rule {
     /// Nothing.
     Anyone,
-    /// What these GRANTs give: denied before, allowed after. `keeper` owns the objects in `private`.
+    /// What these GRANTs give: denied before, allowed after. `keeper` owns the objects in
+    /// `private`.
     Granted(&'static str),
     Superuser,
     /// No statement is bound to it.
@@ -43,7 +45,8 @@ const STATEMENTS: &[(&str, &str, Rule)] = &[
     ("CreateRelation", "CREATE MATERIALIZED VIEW u.made AS SELECT id FROM private.secrets", SELECT),
     (
         "FindColumns",
-        "CREATE TABLE private.found WITH (connector = 'kafka') FORMAT PLAIN ENCODE AVRO (schema.registry = '')",
+        "CREATE TABLE private.found WITH (connector = 'kafka') FORMAT PLAIN ENCODE AVRO \
+         (schema.registry = '')",
         OWNER,
     ),
     ("RefreshSchema", "ALTER TABLE private.generated REFRESH SCHEMA", OWNER),
@@ -94,7 +97,8 @@ const STATEMENTS: &[(&str, &str, Rule)] = &[
     ("ShowDefinitions", "SHOW DEFINITIONS", Anyone),
     (
         "Apply",
-        "APPLY FILES ('a.sql' = 'CREATE MATERIALIZED VIEW u.applied AS SELECT id FROM private.secrets')",
+        "APPLY FILES ('a.sql' = 'CREATE MATERIALIZED VIEW u.applied AS SELECT id FROM \
+         private.secrets')",
         SELECT,
     ),
     ("Compact", "VACUUM FULL", Superuser),
@@ -369,8 +373,9 @@ impl Fixture {
         run(&root, &format!("INSERT INTO private.secrets VALUES (1, '{MARKER}')")).await;
         // The marker is in error records and in a sink's last error.
         let planted = format!(
-            "SELECT (SELECT count(DISTINCT job) >= 2 FROM eddy_catalog.errors WHERE \"row\" LIKE '%{MARKER}%'), \
-             (SELECT count(*) FROM eddy_catalog.sinks WHERE last_error LIKE '%{MARKER}%')"
+            "SELECT (SELECT count(DISTINCT job) >= 2 FROM eddy_catalog.errors WHERE \"row\" LIKE \
+             '%{MARKER}%'), (SELECT count(*) FROM eddy_catalog.sinks WHERE last_error LIKE \
+             '%{MARKER}%')"
         );
         until(&root, &planted, |rows| rows == [["t", "1"]]).await;
         let job = rows(&root, "SELECT id FROM eddy_catalog.jobs WHERE name = 'copy'")
@@ -380,7 +385,8 @@ impl Fixture {
         Fixture { server, root, job, dir }
     }
 
-    /// Checks a rule. `attempt` acts as `u` and returns whether that was denied, and the whole answer.
+    /// Checks a rule. `attempt` acts as `u` and returns whether that was denied, and the whole
+    /// answer.
     async fn check(&self, what: &str, rule: Rule, attempt: impl AsyncFn() -> (bool, String)) {
         let (is_denied, text) = attempt().await;
         assert!(!text.contains(MARKER), "{what}: {text}");
@@ -533,8 +539,8 @@ async fn every_catalog_table_has_a_rule_and_shows_no_hidden_value() {
 
     // Root's last statement holds the marker while `u` looks.
     run(root, &format!("SELECT '{MARKER}'")).await;
-    let system = "SELECT table_schema || '.' || table_name FROM information_schema.tables \
-                  WHERE table_schema IN ('eddy_catalog', 'pg_catalog', 'information_schema')";
+    let system = "SELECT table_schema || '.' || table_name FROM information_schema.tables WHERE \
+                  table_schema IN ('eddy_catalog', 'pg_catalog', 'information_schema')";
     let mut all = names(rows(&u, system).await.iter().map(|row| row[0].as_str()));
     all.extend(
         eddyline_serving::system::postgres::NAMES.iter().map(|name| format!("pg_catalog.{name}")),
@@ -573,7 +579,8 @@ async fn the_reason_of_a_failure_is_for_those_who_may_read_its_inputs() {
     for sql in [
         "CREATE TABLE t (k int PRIMARY KEY)",
         "CREATE MATERIALIZED VIEW bad AS SELECT k FROM t",
-        "ALTER USER root PASSWORD 'root'; CREATE USER u PASSWORD 'u'; GRANT SELECT ON bad TO u; GRANT CREATE ON SCHEMA public TO u",
+        "ALTER USER root PASSWORD 'root'; CREATE USER u PASSWORD 'u'; GRANT SELECT ON bad TO u; \
+         GRANT CREATE ON SCHEMA public TO u",
         "SET ROLE u; CREATE MATERIALIZED VIEW above AS SELECT k FROM bad; RESET ROLE",
         "INSERT INTO t VALUES (1)",
     ] {

@@ -21,11 +21,13 @@ const SET_TIMEOUT: &str = "SET statement_timeout = '20s'";
 const SCHEMA: [&str; 6] = [
     "CREATE TABLE IF NOT EXISTS log (client text, n int, part int)",
     "CREATE TABLE IF NOT EXISTS accounts (id int PRIMARY KEY, balance int)",
-    "CREATE MATERIALIZED VIEW IF NOT EXISTS parts AS SELECT part, count(*) AS rows, sum(n) AS n FROM log GROUP BY part",
+    "CREATE MATERIALIZED VIEW IF NOT EXISTS parts AS SELECT part, count(*) AS rows, sum(n) AS n \
+     FROM log GROUP BY part",
     "CREATE MATERIALIZED VIEW IF NOT EXISTS money AS SELECT sum(balance) AS total FROM accounts",
-    "CREATE MATERIALIZED VIEW IF NOT EXISTS both AS SELECT a.id, count(*) AS rows, max(a.balance) AS balance \
-     FROM accounts a JOIN log l ON l.part = a.id GROUP BY a.id",
-    "INSERT INTO accounts SELECT id, 100 FROM generate_series(0, 7) AS s(id) WHERE id NOT IN (SELECT id FROM accounts)",
+    "CREATE MATERIALIZED VIEW IF NOT EXISTS both AS SELECT a.id, count(*) AS rows, max(a.balance) \
+     AS balance FROM accounts a JOIN log l ON l.part = a.id GROUP BY a.id",
+    "INSERT INTO accounts SELECT id, 100 FROM generate_series(0, 7) AS s(id) WHERE id NOT IN \
+     (SELECT id FROM accounts)",
 ];
 
 /// Views and what they must be, at every moment.
@@ -34,7 +36,8 @@ const VIEWS: [(&str, &str); 3] = [
     ("money", "SELECT sum(balance) AS total FROM accounts"),
     (
         "both",
-        "SELECT a.id, count(*) AS rows, max(a.balance) AS balance FROM accounts a JOIN log l ON l.part = a.id GROUP BY a.id",
+        "SELECT a.id, count(*) AS rows, max(a.balance) AS balance FROM accounts a JOIN log l ON \
+         l.part = a.id GROUP BY a.id",
     ),
 ];
 
@@ -161,8 +164,8 @@ impl<'h> SimulatedClient<'h> {
             n += 1;
             let (from, to, sum) = (n % 8, (n * 3 + 1) % 8, n % 5 + 1);
             let moved = format!(
-                "BEGIN; UPDATE accounts SET balance = balance - {sum} WHERE id = {from}; \
-                 UPDATE accounts SET balance = balance + {sum} WHERE id = {to}; COMMIT"
+                "BEGIN; UPDATE accounts SET balance = balance - {sum} WHERE id = {from}; UPDATE \
+                 accounts SET balance = balance + {sum} WHERE id = {to}; COMMIT"
             );
             match self.query(&moved).await {
                 Ok(_) => self.history.done(&self.name),
@@ -192,8 +195,8 @@ impl<'h> SimulatedClient<'h> {
 
     async fn differences(&mut self, view: &str, query: &str) -> Result<()> {
         let sql = format!(
-            "SELECT 'missing', * FROM ({query} EXCEPT ALL SELECT * FROM {view}) a \
-             UNION ALL SELECT 'wrong', * FROM (SELECT * FROM {view} EXCEPT ALL {query}) b"
+            "SELECT 'missing', * FROM ({query} EXCEPT ALL SELECT * FROM {view}) a UNION ALL \
+             SELECT 'wrong', * FROM (SELECT * FROM {view} EXCEPT ALL {query}) b"
         );
         let found = self.query(&sql).await?;
         assert!(found.is_empty(), "{}: view {view} is not its query: {found:?}", self.name);
@@ -252,7 +255,8 @@ impl<'h> SimulatedClient<'h> {
         }
         let problems = self.query("VERIFY STORE").await?;
         if !problems.is_empty() {
-            // A lagging node may have verified an old version. Real damage stays, and the world then fails for lack of progress.
+            // A lagging node may have verified an old version. Real damage stays, and the world
+            // then fails for lack of progress.
             return Err(Error::unavailable(format!("the store has problems: {problems:?}")));
         }
         let left = self
@@ -267,7 +271,8 @@ impl<'h> SimulatedClient<'h> {
     }
 }
 
-/// Runs the clients of a frontend until they are stopped. The first frontend then runs the final check.
+/// Runs the clients of a frontend until they are stopped. The first frontend then runs the final
+/// check.
 pub async fn run(node: &'static str, frontend: &Frontend, history: &SimulationHistory) {
     let connect = async |kind: &str| loop {
         match SimulatedClient::connect(format!("{node}_{kind}"), frontend, history).await {

@@ -1,4 +1,5 @@
-//! Replaces the operating system's entropy with seeded bytes on simulation threads. Hash maps, tokio and unique names depend on it.
+//! Replaces the operating system's entropy with seeded bytes on simulation threads. Hash maps,
+//! tokio and unique names depend on it.
 #![allow(unsafe_code, reason = "a C function is replaced for the whole test program")]
 
 use eddyline_env::random::seeded;

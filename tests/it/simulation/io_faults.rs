@@ -1,4 +1,5 @@
-//! The processes of a simulated world, and what happens to their I/O: delays, lost requests and replies, EIO and ENOSPC.
+//! The processes of a simulated world, and what happens to their I/O: delays, lost requests and
+//! replies, EIO and ENOSPC.
 
 use eddyline_env::random::seeded;
 use eddyline_env::simulation::{InjectedFault, ProcessStatus, SimulatedProcess};
@@ -24,7 +25,8 @@ pub struct IoFaults {
     /// Of 1,000 operations so many are delayed, and about as many fail.
     per_mille: u32,
     longest_delay: Duration,
-    /// A fault point that is often delayed by seconds in this world, so that requests overtake each other.
+    /// A fault point that is often delayed by seconds in this world, so that requests overtake each
+    /// other.
     congested: &'static str,
     is_enabled: AtomicBool,
     processes: Mutex<BTreeMap<&'static str, Arc<SimulatedProcess>>>,
@@ -72,7 +74,8 @@ impl IoFaults {
         self.outages.lock().insert(node, clock::now() + duration);
     }
 
-    /// Runs one process of a node until it exits or is killed; returns the reason when the node may start again.
+    /// Runs one process of a node until it exits or is killed; returns the reason when the node may
+    /// start again.
     pub async fn run_process(
         self: &Arc<Self>,
         node: &'static str,

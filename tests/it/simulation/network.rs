@@ -36,7 +36,8 @@ impl SocketListener for SimulatedListener {
     }
 }
 
-/// A network of in-memory pipes, for worlds that run in one runtime. A node listens at its own address, whatever it binds to.
+/// A network of in-memory pipes, for worlds that run in one runtime. A node listens at its own
+/// address, whatever it binds to.
 pub struct PipeNetwork {
     pub own: String,
     pub listeners: PipeListeners,

@@ -1,8 +1,11 @@
-//! Small worlds for the durability invariant: a standalone server, or one meta node with two compute and compactor nodes and a third compactor.
+//! Small worlds for the durability invariant: a standalone server, or one meta node with two
+//! compute and compactor nodes and a third compactor.
 //!
-//! Garbage collection runs every second with no grace period, so only the fence protects files. Besides [`IoFaults`], processes are killed
-//! and frozen, clocks step, and a frozen server is replaced from its backup. No committed version may name a missing file, no acknowledged
-//! row may be lost, and in the end all garbage must be deleted. Idle time is skipped, so delays of minutes are cheap.
+//! Garbage collection runs every second with no grace period, so only the fence protects files.
+//! Besides [`IoFaults`], processes are killed and frozen, clocks step, and a frozen server is
+//! replaced from its backup. No committed version may name a missing file, no acknowledged row may
+//! be lost, and in the end all garbage must be deleted. Idle time is skipped, so delays of minutes
+//! are cheap.
 
 use super::clients::SimulatedClient;
 use super::history::SimulationHistory;
@@ -30,7 +33,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const SECOND: Duration = Duration::from_secs(1);
-const SCHEMA: &str = "CREATE TABLE t (n bigint PRIMARY KEY, padding text); CREATE MATERIALIZED VIEW v AS SELECT count(*) AS rows FROM t";
+const SCHEMA: &str = "CREATE TABLE t (n bigint PRIMARY KEY, padding text); CREATE MATERIALIZED \
+                      VIEW v AS SELECT count(*) AS rows FROM t";
 
 thread_local! {
     static START: Cell<Option<Instant>> = const { Cell::new(None) };
@@ -113,7 +117,8 @@ impl World {
                     )
                     .await;
                 world.note(node, &format!("exits: {exit}"));
-                // A real exit releases the lock. Here a task of the checker's session can outlive the process and keep the file open.
+                // A real exit releases the lock. Here a task of the checker's session can outlive
+                // the process and keep the file open.
                 std::fs::remove_file(config.data_dir.join("LOCK")).ok();
             }
         });
@@ -170,7 +175,8 @@ impl World {
                 continue;
             }
             let n = self.next_row.fetch_add(1, Ordering::Relaxed);
-            // Some commits are too large for the log, so that files and logged rows of one table alternate.
+            // Some commits are too large for the log, so that files and logged rows of one table
+            // alternate.
             let padding = if n % 9 == 4 { "repeat('x', 300000)" } else { "NULL" };
             match client.query(&format!("INSERT INTO t VALUES ({n}, {padding})")).await {
                 Ok(_) => drop(ledger.lock().acknowledged.insert(n)),
@@ -385,7 +391,8 @@ async fn play(seed: u64) -> FaultCounts {
             .expect("an acknowledged backup with all its files");
     }
     world.eventually(async || world.check_automatic_backup().await).await;
-    // A predecessor goes on writing until it notices the takeover, with numbers that the fence reaches only later.
+    // A predecessor goes on writing until it notices the takeover, with numbers that the fence
+    // reaches only later.
     if !nodes.contains(&"successor") {
         world.eventually(async || world.check_no_garbage().await).await;
     }

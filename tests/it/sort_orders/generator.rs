@@ -1,7 +1,8 @@
 //! Random report queries whose answers have exactly one right order.
 //!
-//! Every subquery has the integer columns `a` to `d`, with few distinct values and some NULLs, so that any step can follow any other. Sort keys
-//! prefer the columns that an earlier step has fixed or sorted: an optimizer is tempted to drop those.
+//! Every subquery has the integer columns `a` to `d`, with few distinct values and some NULLs, so
+//! that any step can follow any other. Sort keys prefer the columns that an earlier step has fixed
+//! or sorted: an optimizer is tempted to drop those.
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -48,7 +49,8 @@ pub fn tables() -> String {
         );
     }
     sql + &format!(
-        "INSERT INTO large SELECT g % 5, nullif(g % 7, 6), g * 31 % 1009, g FROM generate_series(1, {LARGE_ROWS}) g"
+        "INSERT INTO large SELECT g % 5, nullif(g % 7, 6), g * 31 % 1009, g FROM \
+         generate_series(1, {LARGE_ROWS}) g"
     )
 }
 
@@ -192,7 +194,8 @@ impl Generator {
                     (format!("{count}::bigint, 0, -1"), " DESC NULLS LAST"),
                 ]);
                 let sql = format!(
-                    "SELECT g AS a, g % 3 AS b, nullif(g % 5, 1) AS c, g / 4 AS d FROM generate_series({bounds}) g"
+                    "SELECT g AS a, g % 3 AS b, nullif(g % 5, 1) AS c, g / 4 AS d FROM \
+                     generate_series({bounds}) g"
                 );
                 Rows { sql, count, tempting: vec![Key { column: 0, direction }] }
             }
@@ -376,7 +379,8 @@ impl Generator {
             format!("lag({value}) OVER ({partition}{rows})"),
             format!("sum({value} % 7 - 2) OVER ({partition}{rows} ROWS 2 PRECEDING)::bigint"),
             format!(
-                "count(*) OVER ({partition}{rows} ROWS BETWEEN CURRENT ROW AND UNBOUNDED FOLLOWING)"
+                "count(*) OVER ({partition}{rows} ROWS BETWEEN CURRENT ROW AND UNBOUNDED \
+                 FOLLOWING)"
             ),
         ]);
         let result = Key { column: total(&keys)[3].column, ..self.key() };
@@ -410,7 +414,8 @@ impl Generator {
         }
     }
 
-    /// Rows that are tied look alike: either the keys have every column, or only the keys are shown.
+    /// Rows that are tied look alike: either the keys have every column, or only the keys are
+    /// shown.
     fn report(&mut self) -> String {
         let depth = self.pick(&[0, 1, 1, 1, 1, 2, 2, 2, 3, 3]);
         let input = self.rows(depth);

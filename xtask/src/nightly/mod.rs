@@ -1,4 +1,5 @@
-//! `cargo xtask test --nightly`: runs the named parts, or all that have not yet passed on this commit.
+//! `cargo xtask test --nightly`: runs the named parts, or all that have not yet passed on this
+//! commit.
 
 mod parts;
 mod record;

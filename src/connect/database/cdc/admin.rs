@@ -37,7 +37,8 @@ async fn connect(options: &Arc<CdcSourceOptions>) -> Result<Box<dyn CdcAdmin>> {
     })
 }
 
-/// Generates the slot name, publication name or server ID of a new source, where the user gave none.
+/// Generates the slot name, publication name or server ID of a new source, where the user gave
+/// none.
 pub fn with_generated_names(spec: &ConnectorSpec, source: &str) -> ConnectorSpec {
     let (mut spec, random) = (spec.clone(), eddyline_env::random::next_u64() as u32);
     if spec.connector == POSTGRES_CDC {
@@ -89,8 +90,10 @@ pub(crate) fn validate_table(spec: &ConnectorSpec) -> Result<()> {
         return Err(Error::unsupported("INCLUDE TIMESTAMP needs a table with a key"));
     }
     if !options.snapshot && spec.key.is_empty() {
-        return Err(Error::unsupported("snapshot = 'false' needs a table with a key")
-            .with_detail("Without a key, the deletion of a row that was never copied would cancel a later equal row."));
+        return Err(Error::unsupported("snapshot = 'false' needs a table with a key").with_detail(
+            "Without a key, the deletion of a row that was never copied would cancel a later \
+             equal row.",
+        ));
     }
     Ok(())
 }
@@ -105,7 +108,8 @@ pub(crate) async fn set_up(spec: ConnectorSpec) -> Result<()> {
     admin.set_up().await
 }
 
-/// Removes the slot and the publication of a source that is dropped. Only PostgreSQL keeps anything for a reader.
+/// Removes the slot and the publication of a source that is dropped. Only PostgreSQL keeps anything
+/// for a reader.
 pub async fn tear_down(source: &ConnectorSpec) -> Result<()> {
     let options = source_options(source)?;
     if !matches!(options.product, CdcProduct::Postgres) {
@@ -202,7 +206,8 @@ impl UpstreamAdmin {
         })
     }
 
-    /// Enables a table's replication, and returns warnings. If `is_new`, its columns and its key must match the upstream table.
+    /// Enables a table's replication, and returns warnings. If `is_new`, its columns and its key
+    /// must match the upstream table.
     pub async fn attach(&mut self, table: &ConnectorSpec, is_new: bool) -> Result<Vec<String>> {
         let options = CdcTableOptions::parse(table)?;
         let definition = self.describe(&options).await?;
@@ -259,7 +264,8 @@ impl UpstreamAdmin {
         Ok(warnings)
     }
 
-    /// The statement that a stale table needs before it can be copied again, given its source's offsets.
+    /// The statement that a stale table needs before it can be copied again, given its source's
+    /// offsets.
     pub async fn required_migration(
         &mut self,
         table: &Relation,

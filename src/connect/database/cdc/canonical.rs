@@ -1,6 +1,8 @@
-//! The text by which VERIFY compares a value that the source has printed with one that we have printed.
+//! The text by which VERIFY compares a value that the source has printed with one that we have
+//! printed.
 //!
-//! It removes differences of notation only. It does not convert to our column's type, which would hide what that type has lost.
+//! It removes differences of notation only. It does not convert to our column's type, which would
+//! hide what that type has lost.
 
 use super::contract::SourceColumn;
 use crate::database::mongodb::documents;

@@ -22,15 +22,16 @@ const TRANSACTION_BYTES: usize = 1024;
 
 /// The error for a gap in the log.
 pub(crate) fn gap(reason: impl Display) -> Error {
-    Error::user(GAP, format!("changes are lost: {reason}"))
-        .with_hint("ALTER SOURCE ... RESNAPSHOT copies all its tables again, and ALTER TABLE ... RESNAPSHOT one of them.")
+    Error::user(GAP, format!("changes are lost: {reason}")).with_hint(
+        "ALTER SOURCE ... RESNAPSHOT copies all its tables again, and ALTER TABLE ... RESNAPSHOT \
+         one of them.",
+    )
 }
 
 /// The error for a log that has other commits before our position than those that were read.
 pub(crate) fn diverged() -> Error {
-    gap(
-        "the server's history differs from what was read; it was restored, or has failed over to a replica that was behind",
-    )
+    gap("the server's history differs from what was read; it was restored, or has failed over to \
+         a replica that was behind")
 }
 
 /// The error for a server or table that is not set up for capture.
@@ -45,7 +46,8 @@ pub(crate) type UpstreamKey = BTreeMap<String, String>;
 pub(crate) enum SnapshotRows<'a> {
     /// In any order.
     All,
-    /// Up to this many rows in upstream key order, after the key given as SQL literals. An empty key starts at the beginning.
+    /// Up to this many rows in upstream key order, after the key given as SQL literals. An empty
+    /// key starts at the beginning.
     After(&'a [String], usize),
     /// The rows with these keys.
     Keys(&'a [UpstreamKey]),
@@ -81,7 +83,8 @@ pub(crate) trait LogPosition:
     /// The offset in the current server's log, comparable to [`ReplicationLag::end`].
     fn offset(&self) -> u64;
 
-    /// Identifies the last commit before this position. A restored server reuses positions, but cannot repeat that commit.
+    /// Identifies the last commit before this position. A restored server reuses positions, but
+    /// cannot repeat that commit.
     fn last_commit(&self) -> String;
 
     /// The inverse of [`LogPosition::last_commit`].
@@ -183,7 +186,8 @@ impl<S> LogSender<S> {
 }
 
 impl<S> CdcTransaction<S> {
-    /// Releases its queue permits, so that the caller can hold it while reading further transactions.
+    /// Releases its queue permits, so that the caller can hold it while reading further
+    /// transactions.
     pub fn leave_queue(&mut self) {
         drop(self._permit.split(self._permit.num_permits()));
     }
@@ -255,7 +259,8 @@ pub(crate) enum LogStart<P> {
 pub(crate) struct OpenLog<P: LogPosition> {
     pub log: ReplicationLog<P>,
     pub position: P,
-    /// For [`LogStart::WithSnapshot`]: transactions before this offset may be visible in the snapshot; later ones are not.
+    /// For [`LogStart::WithSnapshot`]: transactions before this offset may be visible in the
+    /// snapshot; later ones are not.
     pub uncertain_until: u64,
 }
 
@@ -273,7 +278,8 @@ pub(crate) struct ReplicationLag {
 /// A connection that reads an upstream database's log and snapshots.
 ///
 /// # Contract
-/// After an error the connection is dropped. Errors with [`GAP`] say that the log cannot be continued.
+/// After an error the connection is dropped. Errors with [`GAP`] say that the log cannot be
+/// continued.
 #[async_trait]
 pub(crate) trait CdcDatabase: UpstreamCatalog + Sized + 'static {
     type Position: LogPosition;
@@ -294,7 +300,8 @@ pub(crate) trait CdcDatabase: UpstreamCatalog + Sized + 'static {
     /// Ends the connection's snapshot, if it has one, and takes a new one.
     async fn begin(&mut self) -> Result<Self::SnapshotPosition>;
 
-    /// Sends rows of the snapshot. For [`SnapshotRows::After`], returns the key of the last one as SQL constants.
+    /// Sends rows of the snapshot. For [`SnapshotRows::After`], returns the key of the last one as
+    /// SQL constants.
     async fn read(
         &mut self,
         table: &UpstreamTable,
@@ -311,8 +318,8 @@ pub(crate) trait CdcDatabase: UpstreamCatalog + Sized + 'static {
 /// Queries of the upstream catalog.
 #[async_trait]
 pub(crate) trait UpstreamCatalog: Send {
-    /// The inner error says why the table cannot be replicated. If `is_attached`, it must already be published.
-    /// `inherits`: the rows of inheritance children belong to it.
+    /// The inner error says why the table cannot be replicated. If `is_attached`, it must already
+    /// be published. `inherits`: the rows of inheritance children belong to it.
     async fn describe(
         &mut self,
         table: &TableName,

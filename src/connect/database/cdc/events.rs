@@ -56,7 +56,8 @@ fn image<'a>(values: impl Iterator<Item = (&'a LoggedColumn, &'a CdcValue<'a>)>)
     )
 }
 
-/// One row for each change, numbered after `last_id`. Images leave out what the log omits, and what the source's user may not read.
+/// One row for each change, numbered after `last_id`. Images leave out what the log omits, and what
+/// the source's user may not read.
 pub(super) fn events(
     packet: &CdcPacket,
     layout: &PacketLayout,

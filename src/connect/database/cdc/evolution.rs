@@ -1,4 +1,5 @@
-//! How a table reacts to changes of its upstream definition: it goes on, waits for a migration, is copied again, or becomes stale.
+//! How a table reacts to changes of its upstream definition: it goes on, waits for a migration, is
+//! copied again, or becomes stale.
 
 use super::contract::{LoggedStatement, SourceColumn, TableInvalidation, UpstreamTable, not_ready};
 use super::migration::{MigrationKind, TableMigration};
@@ -89,7 +90,8 @@ impl<S> CdcTable<S> {
         })
     }
 
-    /// Handles a statement of the log that names the table. Returns whether the definition is still known.
+    /// Handles a statement of the log that names the table. Returns whether the definition is still
+    /// known.
     pub fn take_statement(&mut self, statement: &dyn LoggedStatement) -> bool {
         self.version += 1;
         let Some(old) = self.state.schema.definition.clone() else { return true };
@@ -104,7 +106,8 @@ impl<S> CdcTable<S> {
         !matches!(invalidation, Some(TableInvalidation::Altered { is_understood: false }))
     }
 
-    /// Handles the first logged change of a partition, made by transaction `xid`. `is_keyed`: its old rows have only their key.
+    /// Handles the first logged change of a partition, made by transaction `xid`. `is_keyed`: its
+    /// old rows have only their key.
     pub fn note_partition(&mut self, oid: u32, is_keyed: bool, xid: u32) {
         let oid = oid.to_string();
         let attached_by = self
@@ -116,7 +119,8 @@ impl<S> CdcTable<S> {
         if is_keyed && !self.has_key() {
             self.suspend("changes of a partition without REPLICA IDENTITY FULL");
         }
-        // Rows that were logged before a detach or a rewrite may be gone, and only a whole snapshot deletes rows.
+        // Rows that were logged before a detach or a rewrite may be gone, and only a whole snapshot
+        // deletes rows.
         if self.state.phase == SnapshotPhase::Pending
             && self.state.partitions.contains(&oid)
             && attached_by.is_none_or(|by| xid.wrapping_sub(by) as i32 <= 0)
@@ -258,7 +262,8 @@ impl<S> CdcTable<S> {
         self.plan();
     }
 
-    /// The header for packets with these upstream columns. It does not name those that are not captured.
+    /// The header for packets with these upstream columns. It does not name those that are not
+    /// captured.
     pub fn header(&self, numbers: impl Iterator<Item = u32>, commit_time: Option<&str>) -> Vec<u8> {
         let name = |number: u32| {
             let is_live = |at: &usize| {

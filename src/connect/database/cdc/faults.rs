@@ -21,7 +21,8 @@ pub(super) struct LogGap {
 }
 
 impl<D: CdcDatabase> CdcReader<D> {
-    /// Reports an error and backs off. After a gap, starts a new log if no table depends on the old one or the user requests it.
+    /// Reports an error and backs off. After a gap, starts a new log if no table depends on the old
+    /// one or the user requests it.
     pub(super) async fn recover(&mut self, error: Error, wait: Duration) -> Result<()> {
         let is_poison = POISON.iter().any(|code| error.sqlstate().0.starts_with(code))
             && error.hint().is_none();

@@ -1,4 +1,5 @@
-//! The reader's part in schema changes: it notices them in the log, and holds the log while a table is altered.
+//! The reader's part in schema changes: it notices them in the log, and holds the log while a table
+//! is altered.
 
 use super::admin::import_statement;
 use super::contract::{CdcDatabase, CdcTransaction, LogPosition, TableInvalidation, UpstreamTable};
@@ -21,7 +22,8 @@ const MAX_HOLD: Duration = Duration::from_secs(30);
 const DESCRIBE_ATTEMPTS: usize = 4;
 const IMPORT_RETRY: Duration = Duration::from_secs(5);
 
-/// A statement in flight. Its task measures the duration, because after an outage the result is collected long after the end.
+/// A statement in flight. Its task measures the duration, because after an outage the result is
+/// collected long after the end.
 pub(super) struct RunningMigration(TableMigration, OwnedTask<(Result<()>, Duration)>);
 
 /// The state of `auto.import.schema`.
@@ -73,7 +75,8 @@ impl<D: CdcDatabase> CdcReader<D> {
         self.upstream().await?.describe(&name, true, inherits).await
     }
 
-    /// Reads the upstream catalog wherever the log describes a table anew, as PostgreSQL does after any DDL on it.
+    /// Reads the upstream catalog wherever the log describes a table anew, as PostgreSQL does after
+    /// any DDL on it.
     pub(super) async fn check_layouts(
         &mut self,
         transaction: &CdcTransaction<LogStep<D>>,
@@ -127,7 +130,8 @@ impl<D: CdcDatabase> CdcReader<D> {
         Ok(())
     }
 
-    /// Applies the statements of a transaction to the tables that they name. Nothing is applied if it fails.
+    /// Applies the statements of a transaction to the tables that they name. Nothing is applied if
+    /// it fails.
     pub(super) async fn apply_statements(
         &mut self,
         transaction: &CdcTransaction<LogStep<D>>,
@@ -137,7 +141,8 @@ impl<D: CdcDatabase> CdcReader<D> {
         if statements.iter().any(|statement| statement.is_dml()) {
             indirect = self.upstream().await?.indirect_writers().await?;
         }
-        // Events cannot be copied again, so after DDL that is not understood they continue only if today's definition applies.
+        // Events cannot be copied again, so after DDL that is not understood they continue only if
+        // today's definition applies.
         let named = self.tables.values().filter(|table| {
             table.options.has_events && statements.iter().any(|of| of.names(&table.name))
         });
@@ -194,7 +199,8 @@ impl<D: CdcDatabase> CdcReader<D> {
         }
     }
 
-    /// Starts the migrations that are due. Returns when no table that follows the log waits for one.
+    /// Starts the migrations that are due. Returns when no table that follows the log waits for
+    /// one.
     pub(super) async fn follow_schemas(&mut self) -> Result<()> {
         let began = clock::now();
         loop {
@@ -248,7 +254,8 @@ impl<D: CdcDatabase> CdcReader<D> {
         Ok(())
     }
 
-    /// Starts at most one statement that the log waits for, and one other: those of joined tables would conflict.
+    /// Starts at most one statement that the log waits for, and one other: those of joined tables
+    /// would conflict.
     async fn start_migration(&mut self) -> Result<()> {
         let is_busy = |follows: bool| {
             self.migrations
@@ -269,7 +276,8 @@ impl<D: CdcDatabase> CdcReader<D> {
             planned.extend_from_slice(&migration.changes);
             table.is_dirty = true;
         }
-        // The statement restarts this reader, which must find the definition that it was planned for.
+        // The statement restarts this reader, which must find the definition that it was planned
+        // for.
         self.wait_durable().await?;
         let id = table.id;
         let host = self.context.host.clone();
@@ -282,7 +290,8 @@ impl<D: CdcDatabase> CdcReader<D> {
         Ok(())
     }
 
-    /// Captures the tables of `auto.import.schema`, one at a time. Returns why one of them is not captured.
+    /// Captures the tables of `auto.import.schema`, one at a time. Returns why one of them is not
+    /// captured.
     pub(super) fn import_tables(&mut self, names: Vec<String>) -> Option<String> {
         let options = self.options.import.as_ref()?;
         let imports = &mut self.imports;

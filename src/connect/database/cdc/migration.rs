@@ -1,6 +1,7 @@
 //! Plans the ALTER TABLE statements that make a table match its upstream definition.
 //!
-//! A plan follows from the catalog and the [`TrackedSchema`] alone, so a reader that restarts halfway plans the rest.
+//! A plan follows from the catalog and the [`TrackedSchema`] alone, so a reader that restarts
+//! halfway plans the rest.
 
 use super::contract::SourceColumn;
 use super::schema::{ColumnBinding, TrackedSchema};
@@ -99,7 +100,8 @@ fn numeric_modifier(sql_type: &str) -> Option<(u16, i16)> {
     precision.parse().ok().zip(scale.parse().ok())
 }
 
-/// The type that releases up to cabf067 chose in place of a [`SourceColumn::sql_type`]. Their columns keep it.
+/// The type that releases up to cabf067 chose in place of a [`SourceColumn::sql_type`]. Their
+/// columns keep it.
 fn earlier_type(sql_type: &str) -> String {
     let element = sql_type.trim_end_matches("[]");
     let earlier = match (
@@ -167,7 +169,8 @@ pub(super) fn rounds(column: &ColumnDef, sql_type: &str) -> bool {
 }
 
 impl TrackedSchema {
-    /// Enters the planned changes that the table has by now into the bindings. Returns whether a new column lacks values.
+    /// Enters the planned changes that the table has by now into the bindings. Returns whether a
+    /// new column lacks values.
     pub fn take_committed(&mut self, table: &Relation) -> bool {
         let mut lacks_values = false;
         for change in std::mem::take(&mut self.planned) {
@@ -206,7 +209,8 @@ impl TrackedSchema {
         lacks_values
     }
 
-    /// Marks the upstream changes as handled that need no statement. `is_automatic` stands for `auto.schema.change`.
+    /// Marks the upstream changes as handled that need no statement. `is_automatic` stands for
+    /// `auto.schema.change`.
     pub fn settle(&mut self, table: &Relation, is_automatic: bool) {
         let Some(definition) = &self.definition else { return };
         for binding in &mut self.bindings {

@@ -1,11 +1,14 @@
-//! Change data capture (CDC): one reader per source streams the replication log and snapshots tables concurrently.
+//! Change data capture (CDC): one reader per source streams the replication log and snapshots
+//! tables concurrently.
 //!
-//! The reader emits packets of changes, each for one table's job, and marks upstream transaction boundaries. A table is snapshotted
-//! in chunks, and each chunk enters the stream at the log position of its snapshot.
+//! The reader emits packets of changes, each for one table's job, and marks upstream transaction
+//! boundaries. A table is snapshotted in chunks, and each chunk enters the stream at the log
+//! position of its snapshot.
 //!
-//! Reading order: `contract` (what a server provides), `options`, `reader` with `outbox` and `spool`, `table` (one table's state), `snapshot`,
-//! `monitor`, `faults`; for schema changes `upstream`, `schema`, `migration`, `evolution` and `following`; then `events`,
-//! `admin` (what DDL does at the source), `verify` with `canonical`.
+//! Reading order: `contract` (what a server provides), `options`, `reader` with `outbox` and
+//! `spool`, `table` (one table's state), `snapshot`, `monitor`, `faults`; for schema changes
+//! `upstream`, `schema`, `migration`, `evolution` and `following`; then `events`, `admin` (what DDL
+//! does at the source), `verify` with `canonical`.
 
 mod admin;
 mod canonical;
@@ -64,14 +67,16 @@ pub struct CdcContext {
 
 /// The engine operations that a CDC reader calls.
 pub trait CdcHost: SourceCheckpoints {
-    /// Alters a table, unless it has changed. The statement completes even if the future is dropped.
+    /// Alters a table, unless it has changed. The statement completes even if the future is
+    /// dropped.
     fn migrate(&self, table: Arc<Relation>, migration: TableMigration)
     -> BoxFuture<'_, Result<()>>;
 
     /// Runs a statement to completion with the privileges of the source's owner.
     fn execute_as_owner(&self, statement: String) -> BoxFuture<'_, Result<()>>;
 
-    /// Whether a table has rejected a value since its snapshot began, as of the last durable checkpoint.
+    /// Whether a table has rejected a value since its snapshot began, as of the last durable
+    /// checkpoint.
     fn has_rejected_values(&self, table: ObjectId) -> BoxFuture<'_, Result<bool>>;
 
     /// Whether a table has rows in `eddy_catalog.errors`.
@@ -87,7 +92,8 @@ pub trait CdcHost: SourceCheckpoints {
     fn set_incomplete(&self, is_incomplete: bool) -> BoxFuture<'_, Result<()>>;
 }
 
-/// Opens a source's reader. It enforces the rate limit itself, and keeps measuring lag while paused.
+/// Opens a source's reader. It enforces the rate limit itself, and keeps measuring lag while
+/// paused.
 pub(crate) fn open(
     spec: &ConnectorSpec,
     start: ReaderStart,

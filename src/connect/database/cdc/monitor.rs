@@ -13,7 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// After this long without a sample, the next is dated from the last one: the log may have grown unseen.
+/// After this long without a sample, the next is dated from the last one: the log may have grown
+/// unseen.
 const SAMPLE_LIFETIME: Duration = Duration::from_secs(3);
 /// Definition queries take at most 1/`DUTY` of the time, however many tables there are.
 const DUTY: u32 = 20;
@@ -79,7 +80,8 @@ impl<P: LogPosition> CdcMonitor<P> {
 
 struct UpstreamPoller<P> {
     shared: Arc<Mutex<MonitorState<P>>>,
-    /// Log end offsets not yet reached, with the time each was observed. An outage counts as an unknown end.
+    /// Log end offsets not yet reached, with the time each was observed. An outage counts as an
+    /// unknown end.
     samples: VecDeque<(u64, clock::Instant)>,
     sampled_at: clock::Instant,
     definitions_at: clock::Instant,
@@ -134,7 +136,8 @@ impl<P: LogPosition> UpstreamPoller<P> {
         Ok(())
     }
 
-    /// Lag in seconds is the age of the oldest unreached end offset, so it does not depend on the upstream clock.
+    /// Lag in seconds is the age of the oldest unreached end offset, so it does not depend on the
+    /// upstream clock.
     fn sample(&mut self, end: u64) {
         let mut shared = self.shared.lock();
         let reached = shared.position.as_ref().map_or(0, P::offset);

@@ -76,8 +76,13 @@ impl CdcSourceOptions {
                 .with_hint("Leave out FORMAT and ENCODE."));
         }
         if let Some(name) = spec.options.keys().find(|name| name.starts_with("debezium.")) {
-            return Err(Error::unsupported(format!("option \"{name}\" is not supported: changes are read without Debezium"))
-                .with_hint("Remove it. To skip the initial snapshot, create the table WITH (snapshot = 'false')."));
+            return Err(Error::unsupported(format!(
+                "option \"{name}\" is not supported: changes are read without Debezium"
+            ))
+            .with_hint(
+                "Remove it. To skip the initial snapshot, create the table WITH (snapshot = \
+                 'false').",
+            ));
         }
         let mut options = OptionReader::new(&spec.options);
         let names = ["hostname", "username", "database.name"];

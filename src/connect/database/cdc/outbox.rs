@@ -95,7 +95,8 @@ impl CdcOutbox {
         self.is_open || self.bytes >= BATCH_BYTES || self.bytes > 0 && self.pace.is_some()
     }
 
-    /// Flushes the buffer with its offsets and the stats for the catalog, then waits for the rate limit.
+    /// Flushes the buffer with its offsets and the stats for the catalog, then waits for the rate
+    /// limit.
     pub async fn close(&mut self, offsets: Offsets, ends: Offsets) -> Result<()> {
         let had_rows = self.bytes > 0;
         self.send(offsets, ends, false).await?;

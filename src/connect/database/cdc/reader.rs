@@ -1,6 +1,8 @@
-//! The reader of a source: applies the log's transactions in order, and keeps its state among the source's offsets.
+//! The reader of a source: applies the log's transactions in order, and keeps its state among the
+//! source's offsets.
 //!
-//! The state changes only together with the corresponding packets, so after any error the reader reconnects and resumes from it.
+//! The state changes only together with the corresponding packets, so after any error the reader
+//! reconnects and resumes from it.
 
 use super::CdcContext;
 use super::contract::{
@@ -289,7 +291,8 @@ impl<D: CdcDatabase> CdcReader<D> {
         }
     }
 
-    /// The definitions that are valid at the current position. Those of tables that follow the log take precedence.
+    /// The definitions that are valid at the current position. Those of tables that follow the log
+    /// take precedence.
     pub fn definitions(&self) -> Vec<UpstreamTable> {
         let described =
             self.tables.values().filter(|table| table.is_described && !table.is_stale());
@@ -415,7 +418,8 @@ impl<D: CdcDatabase> CdcReader<D> {
         self.sent.iter().all(|(name, sent)| durable.get(name) == Some(sent))
     }
 
-    /// Finishes snapshots that only need their sweep. The sweep reads the table as of a barrier, so one must follow the snapshot's rows.
+    /// Finishes snapshots that only need their sweep. The sweep reads the table as of a barrier, so
+    /// one must follow the snapshot's rows.
     async fn sweep(&mut self, durable: &Offsets) -> Result<()> {
         for (id, table) in
             self.tables.iter_mut().filter(|(_, table)| table.state.phase == SnapshotPhase::Sweeping)
@@ -568,7 +572,8 @@ impl<D: CdcDatabase> CdcReader<D> {
         Ok(())
     }
 
-    /// Lets barriers pass between the packets, so that operators can write their state and evict it. Readers wait until the end is durable.
+    /// Lets barriers pass between the packets, so that operators can write their state and evict
+    /// it. Readers wait until the end is durable.
     async fn apply_large(&mut self, transaction: CdcTransaction<LogStep<D>>) -> Result<()> {
         self.flush(false).await?;
         self.context.host.set_incomplete(true).await?;
@@ -596,7 +601,8 @@ impl<D: CdcDatabase> CdcReader<D> {
             if undurable_bytes > self.context.transaction_bytes {
                 undurable_bytes = 0;
                 self.wait_durable().await?;
-                // Compaction and the allocator need time to release memory. The wait is bounded, so other memory users cannot stall the source.
+                // Compaction and the allocator need time to release memory. The wait is bounded, so
+                // other memory users cannot stall the source.
                 let until = clock::now() + MEMORY_WAIT;
                 while (self.context.is_memory_short)() && clock::now() < until {
                     clock::sleep(SHORT_WAIT).await;
@@ -630,7 +636,8 @@ impl<D: CdcDatabase> CdcReader<D> {
         self.context.host.set_incomplete(false).await
     }
 
-    /// Flushes the outbox with the current state. Unless `is_urgent`, a position-only update may be deferred.
+    /// Flushes the outbox with the current state. Unless `is_urgent`, a position-only update may be
+    /// deferred.
     pub async fn flush(&mut self, is_urgent: bool) -> Result<()> {
         let mut offsets = Offsets::new();
         for (id, table) in self.tables.iter_mut().filter(|(_, table)| table.is_dirty) {

@@ -1,6 +1,8 @@
-//! Tracks which upstream column fills which of ours, and decides what a new upstream definition means for the rows.
+//! Tracks which upstream column fills which of ours, and decides what a new upstream definition
+//! means for the rows.
 //!
-//! Our columns are identified by their stored position and upstream ones by their number, so renames on either side change nothing.
+//! Our columns are identified by their stored position and upstream ones by their number, so
+//! renames on either side change nothing.
 
 use super::contract::{CdcPacket, SourceColumn, UpstreamTable};
 use super::events::ImageKind;
@@ -45,7 +47,8 @@ pub(super) enum RowImpact {
 pub(super) struct TrackedSchema {
     pub definition: Option<UpstreamTable>,
     pub bindings: Vec<ColumnBinding>,
-    /// What the statements that were started will do. The definition may change again before they commit.
+    /// What the statements that were started will do. The definition may change again before they
+    /// commit.
     pub planned: Vec<ColumnChange>,
     /// New upstream columns that were neither added nor declined yet.
     pub added: BTreeSet<u32>,
@@ -97,7 +100,8 @@ impl TrackedSchema {
         Some(self.definition.as_ref()?.project(|column| self.is_captured(column.number)))
     }
 
-    /// Binds our columns that have no upstream column by their names. Returns whether one of them lacks values.
+    /// Binds our columns that have no upstream column by their names. Returns whether one of them
+    /// lacks values.
     pub fn bind(&mut self, table: &Relation) -> bool {
         if self.is_schemaless() {
             return self.bind_paths(table);
@@ -107,7 +111,8 @@ impl TrackedSchema {
             table.columns.get(binding.position).is_none_or(|column| !column.hidden)
         });
         for (position, ours) in captured_columns(table) {
-            // A dropped column that stays for a view may have had a successor under the name that the view knows.
+            // A dropped column that stays for a view may have had a successor under the name that
+            // the view knows.
             let is_kept = self
                 .bindings
                 .iter()
@@ -245,7 +250,8 @@ impl TrackedSchema {
         let added =
             Vec::from_iter(new.columns.iter().filter(|column| old.column(column.number).is_none()));
         self.added.extend(added.iter().map(|column| column.number));
-        // A number that was skipped belongs to a column that came and went, perhaps under one of these names.
+        // A number that was skipped belongs to a column that came and went, perhaps under one of
+        // these names.
         let are_next = added
             .iter()
             .map(|column| column.number)
@@ -317,7 +323,8 @@ impl TrackedSchema {
         }
     }
 
-    /// The number of each column in the log, or 0. `None`: it is not certain which of them are ours.
+    /// The number of each column in the log, or 0. `None`: it is not certain which of them are
+    /// ours.
     ///
     /// PostgreSQL's log has only names, and those may be from any moment between two definitions.
     pub fn resolve(&mut self, layout: &PacketLayout) -> Option<Vec<u32>> {
@@ -336,7 +343,8 @@ impl TrackedSchema {
             *current(&logged.name).or(self.former_names.get(&logged.name)).unwrap_or(&0)
         }));
         let is_own = definition.oid.is_some() && layout.table == definition.name;
-        // A new column may have had the name of a dropped one for a while. Then it is last, and its type needed no rewrite.
+        // A new column may have had the name of a dropped one for a while. Then it is last, and its
+        // type needed no rewrite.
         let dropped = layout
             .columns
             .iter()
@@ -384,7 +392,8 @@ impl TrackedSchema {
         is_certain.then_some(numbers)
     }
 
-    /// Notes a packet's enum values that the definition lacks. One that the next definition lacks too was renamed meanwhile.
+    /// Notes a packet's enum values that the definition lacks. One that the next definition lacks
+    /// too was renamed meanwhile.
     pub fn check_labels(&mut self, numbers: &[u32], packet: &CdcPacket) -> Result<bool> {
         let columns = self
             .definition

@@ -1,11 +1,13 @@
 //! Snapshots tables without locks while the log keeps streaming.
 //!
-//! Each chunk is read in its own snapshot. The log is then applied up to that snapshot: first the visible transactions, then the chunk,
-//! then the transactions that had committed in the log but were not yet visible. No barrier separates them, so a chunk never reverts a
-//! row or exposes it before its transaction. Changes are applied to all keys, because only the upstream collation can tell which keys
-//! are already copied.
+//! Each chunk is read in its own snapshot. The log is then applied up to that snapshot: first the
+//! visible transactions, then the chunk, then the transactions that had committed in the log but
+//! were not yet visible. No barrier separates them, so a chunk never reverts a row or exposes it
+//! before its transaction. Changes are applied to all keys, because only the upstream collation can
+//! tell which keys are already copied.
 //!
-//! A table without a key is read in one snapshot. Its changes add and remove occurrences of rows, which commutes with the rest of the scan.
+//! A table without a key is read in one snapshot. Its changes add and remove occurrences of rows,
+//! which commutes with the rest of the scan.
 
 use super::contract::{
     CdcDatabase, CdcPacket, CdcTransaction, LogPosition, ReplicationLog, SnapshotPosition,
@@ -27,7 +29,8 @@ use tokio::sync::mpsc;
 const CHUNK_BYTES: usize = 3 << 20;
 /// Transactions that may be held back for one chunk.
 const MAX_HELD: usize = 10_000;
-/// The delay after a snapshot that could not be aligned with the log, and between polls for open writers.
+/// The delay after a snapshot that could not be aligned with the log, and between polls for open
+/// writers.
 const SHORT_WAIT: Duration = Duration::from_millis(10);
 /// The delay after an error, and the timeout for the log to reach a snapshot.
 const LONG_WAIT: Duration = Duration::from_secs(2);
@@ -210,7 +213,8 @@ impl<D: CdcDatabase> CdcReader<D> {
         Ok(None)
     }
 
-    /// Copies one chunk, or starts a scan. An error of the snapshot's connection only delays the table.
+    /// Copies one chunk, or starts a scan. An error of the snapshot's connection only delays the
+    /// table.
     pub(super) async fn copy_chunk(
         &mut self,
         id: ObjectId,
@@ -267,8 +271,8 @@ impl<D: CdcDatabase> CdcReader<D> {
         Ok(())
     }
 
-    /// Reads the log up to a snapshot, holding back all transactions from the first that may be invisible in it.
-    /// Returns `false` if the snapshot is unusable.
+    /// Reads the log up to a snapshot, holding back all transactions from the first that may be
+    /// invisible in it. Returns `false` if the snapshot is unusable.
     async fn align(
         &mut self,
         id: ObjectId,

@@ -1,7 +1,9 @@
-//! The rows of one transaction or chunk, held until it is complete: in memory, and beyond a few megabytes in a temporary file.
+//! The rows of one transaction or chunk, held until it is complete: in memory, and beyond a few
+//! megabytes in a temporary file.
 //!
-//! Where a table's packets end depends only on that table's rows, so a transaction that is sent again has the same packets.
-//! The file is encrypted with a key that exists only in memory, because the log also has columns that are not captured.
+//! Where a table's packets end depends only on that table's rows, so a transaction that is sent
+//! again has the same packets. The file is encrypted with a key that exists only in memory, because
+//! the log also has columns that are not captured.
 
 use super::contract::{CdcPacket, UpstreamKey};
 use super::events::ImageKind;
@@ -32,7 +34,8 @@ pub(crate) struct PacketLayout {
     pub columns: Vec<LoggedColumn>,
     /// PostgreSQL's OID of the table.
     pub oid: Option<u32>,
-    /// The partition whose first change made the log describe the table, and whether it logs only its key.
+    /// The partition whose first change made the log describe the table, and whether it logs only
+    /// its key.
     pub partition: OnceLock<(u32, bool)>,
     /// Set when the reader has compared it with the upstream catalog.
     pub checked: OnceLock<()>,
@@ -66,7 +69,8 @@ struct TableRows {
     /// The packet that is being filled.
     open: CdcPacket,
     sealed_bytes: usize,
-    /// New keys of rows whose other values the log omits. A length above [`MAX_MOVED_KEYS`] means overflow.
+    /// New keys of rows whose other values the log omits. A length above [`MAX_MOVED_KEYS`] means
+    /// overflow.
     moved: Vec<UpstreamKey>,
 }
 

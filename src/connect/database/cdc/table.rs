@@ -77,7 +77,8 @@ pub(super) struct CdcTable<S> {
     pub state: CdcTableState,
     /// `state` or `last_error` has changed since it was sent.
     pub is_dirty: bool,
-    /// Incremented when the definition is set or cleared, so that stale monitor results are ignored.
+    /// Incremented when the definition is set or cleared, so that stale monitor results are
+    /// ignored.
     pub version: u64,
     /// The transactions that a snapshot waits for; `None`: the source was not asked yet.
     pub writers: Option<Vec<String>>,

@@ -35,8 +35,8 @@ pub(crate) struct SourceColumn {
 }
 
 impl SourceColumn {
-    /// The type that clients see in place of `sql_type`: PostgreSQL's `varchar`, or a time with its precision. Nothing enforces its
-    /// modifier, because the source may widen that at any moment.
+    /// The type that clients see in place of `sql_type`: PostgreSQL's `varchar`, or a time with its
+    /// precision. Nothing enforces its modifier, because the source may widen that at any moment.
     pub fn shown_type(&self) -> Option<eddyline_types::SqlType> {
         use eddyline_types::SqlType as S;
         let modifier =
@@ -113,7 +113,8 @@ pub(crate) struct UpstreamTable {
     pub identity: String,
     /// Changes when the table is renamed, or its key is created again.
     pub version: String,
-    /// The fingerprint of columns and storage by which definitions without `last_number` are compared.
+    /// The fingerprint of columns and storage by which definitions without `last_number` are
+    /// compared.
     pub layout: String,
     pub estimated_rows: Option<u64>,
     /// If there are any, a snapshot reads only these parts.

@@ -1,10 +1,13 @@
-//! VERIFY TABLE: compares a table with its upstream table at one log position, without pausing either.
+//! VERIFY TABLE: compares a table with its upstream table at one log position, without pausing
+//! either.
 //!
-//! The upstream table is read in a snapshot, and the copy at a later checkpoint. A second log reader rolls the snapshot's rows forward
-//! to that checkpoint. The first pass sums row digests by bucket, so memory does not grow with the table. A second pass lists the keys
-//! in the buckets that differ.
+//! The upstream table is read in a snapshot, and the copy at a later checkpoint. A second log
+//! reader rolls the snapshot's rows forward to that checkpoint. The first pass sums row digests by
+//! bucket, so memory does not grow with the table. A second pass lists the keys in the buckets that
+//! differ.
 //!
-//! The source's side is the text that the source prints from its own types. It does not pass through the decoder that fills the copy.
+//! The source's side is the text that the source prints from its own types. It does not pass
+//! through the decoder that fills the copy.
 
 use super::admin::source_options;
 use super::canonical::Notation;
@@ -39,7 +42,8 @@ const BUCKETS: usize = 1 << 20;
 const MAX_DIFFERENCES: usize = 1000;
 /// How long the copy may make no progress towards the snapshot.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Snapshot attempts for a table without a key, where a change of unknown visibility forces a retry.
+/// Snapshot attempts for a table without a key, where a change of unknown visibility forces a
+/// retry.
 const ATTEMPTS: usize = 200;
 
 /// The local copy of the table.
@@ -340,7 +344,8 @@ fn try_again(reason: &str) -> Error {
 }
 
 impl<D: CdcDatabase> TableVerifier<'_, D> {
-    /// Takes the snapshot, pins a later checkpoint of the copy, and collects the changes between them. Returns the copy's position.
+    /// Takes the snapshot, pins a later checkpoint of the copy, and collects the changes between
+    /// them. Returns the copy's position.
     async fn align(&mut self, options: &CdcTableOptions) -> Result<D::Position> {
         'attempts: for _ in 0..ATTEMPTS {
             let opening = self.database.open_log(

@@ -7,7 +7,8 @@ use eddyline_types::{Error, Result};
 use std::collections::BTreeMap;
 
 const URL: &str = "mongodb.url";
-/// Parameters about writes and connection pools, which do not apply to a source. Atlas puts some of them into every URL.
+/// Parameters about writes and connection pools, which do not apply to a source. Atlas puts some of
+/// them into every URL.
 const INAPPLICABLE: [&str; 8] = [
     "retrywrites",
     "w",
@@ -59,7 +60,8 @@ pub(super) fn parameters(query: &str) -> BTreeMap<String, String> {
 
 impl MongoAddress {
     pub fn parse(options: &mut OptionReader<'_>) -> Result<(Self, DatabaseLogin)> {
-        let wanted = "a URL such as 'mongodb://user:password@host:27017/database' or 'mongodb+srv://...', with the password percent-encoded";
+        let wanted = "a URL such as 'mongodb://user:password@host:27017/database' or \
+                      'mongodb+srv://...', with the password percent-encoded";
         let wrong = || invalid(URL, "...", wanted);
         let given = options.required(URL, wanted)?.trim();
         let (scheme, rest) = given
@@ -123,7 +125,8 @@ impl MongoAddress {
                 refused(format!("parameter \"{name}\" of option \"{URL}\" is not supported"))
             }
             .with_hint(
-                "The source reads from the primary. The options timeout, ssl.root.cert, ssl.cert and ssl.key replace such parameters.",
+                "The source reads from the primary. The options timeout, ssl.root.cert, ssl.cert \
+                 and ssl.key replace such parameters.",
             ));
         }
         let login = DatabaseLogin {

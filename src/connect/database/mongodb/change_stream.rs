@@ -1,4 +1,5 @@
-//! Reads a change stream as transactions. Their events have no end mark: a later time ends one, and so does an empty batch.
+//! Reads a change stream as transactions. Their events have no end mark: a later time ends one, and
+//! so does an empty batch.
 
 use super::client::{MongoClient, batch, malformed};
 use super::documents::{document_layout, push_document};
@@ -13,14 +14,17 @@ use eddyline_types::{Error, Result, SqlState};
 use std::convert::Infallible;
 use std::sync::Arc;
 
-/// Progress past other collections' changes shows only after this wait, and a snapshot's chunk waits for that.
+/// Progress past other collections' changes shows only after this wait, and a snapshot's chunk
+/// waits for that.
 const WAIT_MS: i32 = 100;
-/// The server's limit on a reply is 16 KiB above that on a document. This leaves 4 KiB for an event's small members.
+/// The server's limit on a reply is 16 KiB above that on a document. This leaves 4 KiB for an
+/// event's small members.
 const MAX_EVENT_BYTES: i32 = (16 << 20) + (12 << 10);
 /// A reply has an event's key as it is, and in two resume tokens with up to four digits per byte.
 const KEY_COPIES: i32 = 9;
 
-/// The stage that leaves out what would make an event too large for a reply. Such an event would end the stream each time it is read.
+/// The stage that leaves out what would make an event too large for a reply. Such an event would
+/// end the stream each time it is read.
 fn size_limit() -> RawDocumentBuf {
     let bytes = rawdoc! { "$add": [{ "$bsonSize": "$fullDocument" }, { "$multiply": [KEY_COPIES, { "$bsonSize": "$documentKey" }] }] };
     let document =
@@ -29,7 +33,8 @@ fn size_limit() -> RawDocumentBuf {
 }
 
 impl MongoClient {
-    /// Opens a stream on a database, or on all if its name is empty. `start` has the options of the first stage.
+    /// Opens a stream on a database, or on all if its name is empty. `start` has the options of the
+    /// first stage.
     pub async fn watch(
         &mut self,
         database: &str,

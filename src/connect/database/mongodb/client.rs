@@ -60,7 +60,8 @@ fn command_error(reply: &RawDocument) -> Option<Error> {
         136 | 286 => gap("the oplog no longer has the changes after the source's position"),
         239 => not_ready(
             message,
-            "Raise minSnapshotHistoryWindowInSeconds above the time that reading the collection takes.",
+            "Raise minSnapshotHistoryWindowInSeconds above the time that reading the collection \
+             takes.",
         ),
         10334 => Error::user(SqlState::LIMIT_EXCEEDED, message),
         _ => connection_failed(message),
@@ -243,7 +244,8 @@ impl MongoClient {
         Ok(body)
     }
 
-    /// The reply after one of a cursor; `None` at its end. A change stream waits `wait_ms` for events.
+    /// The reply after one of a cursor; `None` at its end. A change stream waits `wait_ms` for
+    /// events.
     pub async fn more(
         &mut self,
         reply: &RawDocument,

@@ -1,6 +1,8 @@
-//! Documents as rows. The log has whole documents in BSON, and each table takes its own columns out of them.
+//! Documents as rows. The log has whole documents in BSON, and each table takes its own columns out
+//! of them.
 //!
-//! A column's name is a path with dots. The key is `_id`, and a JSON column named `payload` is the whole document.
+//! A column's name is a path with dots. The key is `_id`, and a JSON column named `payload` is the
+//! whole document.
 
 use super::client::malformed;
 use super::values::{elements, write_array, write_json, write_text};
@@ -97,7 +99,8 @@ pub(crate) fn check_columns(table: &eddyline_protocol::ConnectorSpec) -> Result<
     }
 }
 
-/// Its records have one value, the document. Its columns describe them after a projection to the [`default_columns`].
+/// Its records have one value, the document. Its columns describe them after a projection to the
+/// [`default_columns`].
 pub(super) fn document_layout(table: TableName) -> Arc<PacketLayout> {
     let logged = |name: &str| LoggedColumn {
         name: name.into(),

@@ -1,7 +1,7 @@
 //! MongoDB replica sets as sources of changes.
 //!
-//! Reading order: `address` with `srv`, `client` with `scram`, `position`, `change_stream`, `documents` with `values`, this file
-//! (snapshots and the catalog).
+//! Reading order: `address` with `srv`, `client` with `scram`, `position`, `change_stream`,
+//! `documents` with `values`, this file (snapshots and the catalog).
 
 mod address;
 mod change_stream;
@@ -54,7 +54,8 @@ fn lacks_post_images(table: &TableName) -> Error {
     not_ready(
         format!("collection {table} does not record post-images"),
         format!(
-            "Run db.runCommand({{collMod: {name}, changeStreamPreAndPostImages: {{enabled: true}}}}) at the source."
+            "Run db.runCommand({{collMod: {name}, changeStreamPreAndPostImages: {{enabled: \
+             true}}}}) at the source."
         ),
     )
 }
@@ -65,7 +66,8 @@ fn key_of(document: &RawDocument) -> Result<RawDocumentBuf> {
 }
 
 impl MongoSource {
-    /// The last write, and the last that a majority has. Only that one is in change streams and snapshots.
+    /// The last write, and the last that a majority has. Only that one is in change streams and
+    /// snapshots.
     async fn last_writes(&mut self) -> Result<[ClusterTime; 2]> {
         let hello = self.client.command("admin", rawdoc! { "hello": 1 }).await?;
         let time = |name: &str| {
@@ -80,7 +82,8 @@ impl MongoSource {
             .ok_or_else(|| self.options.login.unreachable("the replica set has no majority yet"))
     }
 
-    /// The time and term of the oplog's first entry from a time on. `None` also without the privilege.
+    /// The time and term of the oplog's first entry from a time on. `None` also without the
+    /// privilege.
     async fn oplog_entry(&mut self, from: ClusterTime) -> Result<Option<(ClusterTime, i64)>> {
         let find = rawdoc! { "find": "oplog.rs", "filter": { "ts": { "$gte": from.timestamp() } }, "projection": { "ts": 1, "t": 1 }, "limit": 1 };
         let reply = match self.client.command("local", find).await {
@@ -92,7 +95,8 @@ impl MongoSource {
         }))
     }
 
-    /// Whether the oplog has an election or a long silence in the place of a time. An idle primary writes every 10 seconds.
+    /// Whether the oplog has an election or a long silence in the place of a time. An idle primary
+    /// writes every 10 seconds.
     async fn skips(&mut self, time: ClusterTime) -> Result<bool> {
         let Some((_, term)) = self.oplog_entry(time).await?.filter(|(next, _)| *next > time) else {
             return Ok(false);
@@ -103,7 +107,8 @@ impl MongoSource {
         Ok(is_kept && earlier.is_some_and(|(at, own)| at > time || own != term))
     }
 
-    /// A restored server soon passes our time, but lacks our last event. If that has left the oplog, nothing can be told.
+    /// A restored server soon passes our time, but lacks our last event. If that has left the
+    /// oplog, nothing can be told.
     async fn check_history(&mut self, position: &OplogPosition) -> Result<()> {
         if self.last_writes().await?[1] < position.time {
             return Err(self
@@ -160,7 +165,8 @@ impl MongoSource {
             || !own.is_empty() && table.schema != *own
             || ["admin", "config", "local"].contains(&table.schema.as_str())
         {
-            let hint = "Write 'database.collection', with double quotes around a name that has a dot. A source without a database reads all of the user's.";
+            let hint = "Write 'database.collection', with double quotes around a name that has a \
+                        dot. A source without a database reads all of the user's.";
             return Ok(Err(Error::user(
                 SqlState::UNDEFINED_TABLE,
                 format!("collection {table} is not in the source's database"),
@@ -184,7 +190,8 @@ impl MongoSource {
                     Ok(found)
                 }
                 Some(_) => Err(Error::unsupported(format!(
-                    "{table} is a view, a time series or a system collection, which has no change events"
+                    "{table} is a view, a time series or a system collection, which has no change \
+                     events"
                 ))),
             },
         )
@@ -242,7 +249,8 @@ impl CdcDatabase for MongoSource {
         Ok(self.snapshot)
     }
 
-    /// A key is its BSON in hexadecimal. Chunks start at a bound of the index, because `$gt` would skip the keys of other types.
+    /// A key is its BSON in hexadecimal. Chunks start at a bound of the index, because `$gt` would
+    /// skip the keys of other types.
     async fn read(
         &mut self,
         table: &UpstreamTable,

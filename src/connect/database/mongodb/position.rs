@@ -1,5 +1,6 @@
-//! Positions in the oplog are cluster times. The events of a transaction or a batch share one, and are applied together or not at all.
-//! So a time never points into their middle, and is as exact as a resume token. Unlike one, it stays valid when the filter changes.
+//! Positions in the oplog are cluster times. The events of a transaction or a batch share one, and
+//! are applied together or not at all. So a time never points into their middle, and is as exact as
+//! a resume token. Unlike one, it stays valid when the filter changes.
 
 use crate::database::cdc::contract::{LogPosition, SnapshotPosition, SnapshotVisibility};
 use bson::Timestamp;

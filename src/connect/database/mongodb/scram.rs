@@ -1,4 +1,5 @@
-//! The client's side of SCRAM (RFC 5802). PostgreSQL's implementation sends no user name, and has no SHA-1.
+//! The client's side of SCRAM (RFC 5802). PostgreSQL's implementation sends no user name, and has
+//! no SHA-1.
 
 use eddyline_formats::{base64, to_base64};
 use md5::{Digest, Md5};

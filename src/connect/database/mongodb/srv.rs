@@ -1,4 +1,5 @@
-//! The seed list of `mongodb+srv://`: hosts from SRV records, and default parameters from a TXT record.
+//! The seed list of `mongodb+srv://`: hosts from SRV records, and default parameters from a TXT
+//! record.
 
 use super::address::{MongoAddress, parameters};
 use crate::database::login::connection_failed;
@@ -69,7 +70,8 @@ async fn look_up(servers: &[SocketAddr], name: &str, kind: TYPE) -> Result<Vec<R
     Err(connection_failed(format!("could not look up the {kind:?} records of {name}: {reason}")))
 }
 
-/// Hosts must be in the name's own domain, because DNS is not authenticated and they get the credentials.
+/// Hosts must be in the name's own domain, because DNS is not authenticated and they get the
+/// credentials.
 pub(super) async fn resolve(
     servers: &[SocketAddr],
     address: &MongoAddress,

@@ -1,6 +1,8 @@
-//! Applies an ALTER TABLE of the binary log to a definition, which gives the columns at that position of the log.
+//! Applies an ALTER TABLE of the binary log to a definition, which gives the columns at that
+//! position of the log.
 //!
-//! A clause that is not understood causes a new snapshot. So does a result that the catalog contradicts once the log has caught up.
+//! A clause that is not understood causes a new snapshot. So does a result that the catalog
+//! contradicts once the log has caught up.
 
 use super::statements::BinlogToken;
 use super::values;
@@ -152,7 +154,8 @@ struct ColumnClause {
     position: Option<usize>,
 }
 
-/// Whether MODIFY leaves all values as they are. Outside strict mode it cuts and replaces what does not fit.
+/// Whether MODIFY leaves all values as they are. Outside strict mode it cuts and replaces what does
+/// not fit.
 fn keeps_values(old: &SourceColumn, new: &SourceColumn) -> bool {
     let length = |of: &SourceColumn| {
         of.source_type.split(['(', ')']).nth(1).and_then(|length| length.parse::<u32>().ok())
@@ -185,7 +188,8 @@ impl TableAlteration<'_> {
         match (verb.as_str(), clause.peek().as_str()) {
             ("ADD" | "DROP" | "RENAME", _) if is_index => {}
             ("ADD", "PARTITION") => {}
-            // MariaDB gives existing rows the default that the same statement sets for a new column.
+            // MariaDB gives existing rows the default that the same statement sets for a new
+            // column.
             ("ALTER", _) => self.changes_rows |= self.new.last_number > self.old.last_number,
             ("ADD" | "DROP" | "TRUNCATE" | "EXCHANGE", "PRIMARY" | "CONSTRAINT" | "PARTITION") => {
                 self.changes_rows = true

@@ -1,7 +1,8 @@
 //! Decodes binary log events into transactions.
 //!
-//! Row events carry no column names by default, so they are decoded with the table's definition. The reader applies DDL to that,
-//! and opens the log again. No event is skipped unless it is known to change nothing.
+//! Row events carry no column names by default, so they are decoded with the table's definition.
+//! The reader applies DDL to that, and opens the log again. No event is skipped unless it is known
+//! to change nothing.
 
 use super::charsets::Charset;
 use super::client::{MySqlClient, convert, with_timeout};
@@ -31,7 +32,8 @@ use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Sets a heartbeat of half a second (in nanoseconds) under both the old and the new variable name.
-const SESSION: &str = "SET @master_heartbeat_period = 500000000, @source_heartbeat_period = 500000000, @source_binlog_checksum = 'ALL'";
+const SESSION: &str = "SET @master_heartbeat_period = 500000000, @source_heartbeat_period = \
+                       500000000, @source_binlog_checksum = 'ALL'";
 
 /// Requests all transactions outside a GTID set.
 pub(super) async fn request(
@@ -166,7 +168,8 @@ impl BinlogDecoder {
         }
     }
 
-    /// `repeated` was applied already, and is only compared. With it, the first step has no rows, and says that the log has begun.
+    /// `repeated` was applied already, and is only compared. With it, the first step has no rows,
+    /// and says that the log has begun.
     pub async fn run(
         mut self,
         mut events: BinlogStream,
@@ -240,7 +243,8 @@ impl BinlogDecoder {
         match mariadb::read(event).map_err(undecodable)? {
             Some(MariaDbEvent::Gtid { gtid, begins }) => {
                 self.begin(gtid, u64::from(header.timestamp()) * 1_000_000)?;
-                // A replica gives this event a time of its own, so the contents identify the transaction.
+                // A replica gives this event a time of its own, so the contents identify the
+                // transaction.
                 self.commit.fingerprint = 0;
                 self.has_begun = begins;
             }
@@ -305,7 +309,8 @@ impl BinlogDecoder {
                 return Err(gap("the binary log has a transaction without a GTID (gtid_mode)"));
             }
             EventType::INCIDENT_EVENT => return Err(gap("the binary log reports an incident")),
-            // The library keeps table maps. The others only belong to a statement that follows, or to group replication.
+            // The library keeps table maps. The others only belong to a statement that follows, or
+            // to group replication.
             EventType::TABLE_MAP_EVENT
             | EventType::ROWS_QUERY_EVENT
             | EventType::IGNORABLE_EVENT
@@ -319,7 +324,8 @@ impl BinlogDecoder {
             | EventType::DELETE_FILE_EVENT => {}
             _ => match event.read_data().map_err(undecodable)? {
                 Some(EventData::RotateEvent(rotate)) => {
-                    // MariaDB's first one has a checksum, which the library learns of only from the next event.
+                    // MariaDB's first one has a checksum, which the library learns of only from the
+                    // next event.
                     let unchecked = rotate
                         .name_raw()
                         .split_last_chunk::<4>()

@@ -1,4 +1,5 @@
-//! Reads MySQL's settings and table definitions, and checks that the binary log records every change.
+//! Reads MySQL's settings and table definitions, and checks that the binary log records every
+//! change.
 
 use super::{MySqlClient, MySqlSource, binlog, client, values};
 use crate::database::cdc::contract::{
@@ -66,14 +67,18 @@ impl MySqlSource {
         )))
     }
 
-    /// The catalog prints `?` for a character of a label outside utf8mb3. A temporary value of the column's type has the real one.
+    /// The catalog prints `?` for a character of a label outside utf8mb3. A temporary value of the
+    /// column's type has the real one.
     async fn labels(&mut self, table: &TableName, column: &SourceColumn) -> Result<Vec<String>> {
         let [table, name] = [MySql.table(table), MySql.identifier(&column.name)];
         let mut labels = column.labels.clone();
         for (at, label) in labels.iter_mut().enumerate().filter(|(_, label)| label.contains('?')) {
             let value = if column.type_id == "set" { 1_u64 << at } else { at as u64 + 1 };
             let sql = match self.client.is_mariadb {
-                true => format!("BEGIN NOT ATOMIC DECLARE label TYPE OF {table}.{name} DEFAULT {value}; SELECT label; END"),
+                true => format!(
+                    "BEGIN NOT ATOMIC DECLARE label TYPE OF {table}.{name} DEFAULT {value}; \
+                     SELECT label; END"
+                ),
                 false => format!(
                     "WITH RECURSIVE typed(n, label) AS (SELECT 0, t.{name} FROM (SELECT 1) one LEFT JOIN {table} t ON false
                      UNION ALL SELECT 1, {value} FROM typed WHERE n = 0) SELECT label FROM typed WHERE n = 1"
@@ -84,7 +89,8 @@ impl MySqlSource {
         Ok(labels)
     }
 
-    /// The catalog omits the columns on which the user has no privilege. They get placeholders, because the log has them.
+    /// The catalog omits the columns on which the user has no privilege. They get placeholders,
+    /// because the log has them.
     async fn columns(&mut self, table: &TableName) -> Result<Vec<SourceColumn>> {
         let sql = format!(
             "SELECT column_name, column_type, character_set_name, ordinal_position, is_nullable, privileges
@@ -149,7 +155,8 @@ impl MySqlSource {
             || columns.iter().any(|column| column.source_type.ends_with("*/"))
         {
             return Ok(Err(Error::unsupported(format!(
-                "table {table} has system versioning, a compressed column or a time type of MariaDB 5.3"
+                "table {table} has system versioning, a compressed column or a time type of \
+                 MariaDB 5.3"
             ))));
         }
         Ok(Ok(UpstreamTable {
@@ -283,7 +290,8 @@ impl CdcAdmin for MySqlSource {
         );
         let warning = |row: &Vec<Option<String>>| {
             format!(
-                "foreign key \"{}\" of table {} cascades, and in MariaDB and before MySQL 9.6 the binary log omits cascaded changes; VERIFY TABLE finds them",
+                "foreign key \"{}\" of table {} cascades, and in MariaDB and before MySQL 9.6 the \
+                 binary log omits cascaded changes; VERIFY TABLE finds them",
                 field(row, 0),
                 table.name
             )

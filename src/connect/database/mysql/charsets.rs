@@ -1,6 +1,7 @@
 //! Converts the text in the binary log to UTF-8 as the server would.
 //!
-//! The tables for legacy character sets come from the server, because they differ from those of other libraries in single characters.
+//! The tables for legacy character sets come from the server, because they differ from those of
+//! other libraries in single characters.
 
 use super::MySqlClient;
 use crate::database::field;

@@ -10,9 +10,10 @@ use std::time::Duration;
 
 /// ER_SOURCE_FATAL_ERROR_READING_BINLOG.
 const BINLOG_UNREADABLE: u16 = 1236;
-/// Strict mode makes a target reject values instead of truncating them. A long `net_write_timeout` tolerates backpressure.
-const SESSION: &str = "SET NAMES utf8mb4, time_zone = '+00:00', autocommit = 1, net_write_timeout = 86400, \
-                       sql_mode = 'STRICT_ALL_TABLES,NO_BACKSLASH_ESCAPES,NO_AUTO_VALUE_ON_ZERO,NO_ENGINE_SUBSTITUTION'";
+/// Strict mode makes a target reject values instead of truncating them. A long `net_write_timeout`
+/// tolerates backpressure.
+const SESSION: &str = "SET NAMES utf8mb4, time_zone = '+00:00', autocommit = 1, net_write_timeout = 86400, sql_mode \
+     = 'STRICT_ALL_TABLES,NO_BACKSLASH_ESCAPES,NO_AUTO_VALUE_ON_ZERO,NO_ENGINE_SUBSTITUTION'";
 
 /// A MySQL connection and its response timeout.
 pub(crate) struct MySqlClient {
@@ -31,9 +32,11 @@ pub(super) fn convert(error: mysql_async::Error) -> Error {
                 1451 | 1452 => SqlState::FOREIGN_KEY_VIOLATION,
                 // Lock wait timeout.
                 1205 => SqlState("55P03"),
-                // Data errors without an SQLSTATE class of their own: truncation, missing default, invalid string, CHECK.
+                // Data errors without an SQLSTATE class of their own: truncation, missing default,
+                // invalid string, CHECK.
                 1265 | 1364 | 1366 | 3819 => SqlState::DATA_EXCEPTION,
-                // The same code says that another replica has our server ID, or that the server is stopping.
+                // The same code says that another replica has our server ID, or that the server is
+                // stopping.
                 BINLOG_UNREADABLE
                     if ["purged", "not in the master's binlog"]
                         .iter()
@@ -127,7 +130,8 @@ impl MySqlClient {
                 Err(Error::user(
                     SqlState::of_code("28000"),
                     format!(
-                        "MySQL: user '{}' does not exist, or its authentication plugin {name} is not supported",
+                        "MySQL: user '{}' does not exist, or its authentication plugin {name} is \
+                         not supported",
                         login.user
                     ),
                 ))

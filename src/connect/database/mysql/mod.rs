@@ -1,7 +1,7 @@
 //! MySQL and MariaDB as sources of changes.
 //!
-//! Reading order: `client`, `position`, `binlog` with `mariadb`, `statements`, `alter`, `values` and `charsets` (the log),
-//! this file (snapshots), `catalog`.
+//! Reading order: `client`, `position`, `binlog` with `mariadb`, `statements`, `alter`, `values`
+//! and `charsets` (the log), this file (snapshots), `catalog`.
 
 mod alter;
 mod binlog;
@@ -133,9 +133,8 @@ impl MySqlSource {
                 "the server has not committed all transactions that were read",
             ));
         }
-        Err(gap(
-            "the server lacks transactions that were read; it was restored, or has failed over to a replica that was behind",
-        ))
+        Err(gap("the server lacks transactions that were read; it was restored, or has failed \
+                 over to a replica that was behind"))
     }
 }
 

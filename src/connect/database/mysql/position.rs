@@ -1,7 +1,8 @@
 //! Binary log positions and snapshot visibility for MySQL.
 //!
-//! The stored position is a GTID set, valid on every server of a replication topology. File offsets are valid on one server only.
-//! MariaDB has the last GTID of each replication domain instead, which counts as the set of all numbers up to it.
+//! The stored position is a GTID set, valid on every server of a replication topology. File offsets
+//! are valid on one server only. MariaDB has the last GTID of each replication domain instead,
+//! which counts as the set of all numbers up to it.
 
 use crate::database::cdc::contract::{LogPosition, SnapshotPosition, SnapshotVisibility};
 use eddyline_types::{Error, Result};
@@ -86,7 +87,8 @@ impl GtidPosition {
         })
     }
 
-    /// Takes an origin's newest transaction as the last one, unless that is known. In MariaDB the domain must have had only one server.
+    /// Takes an origin's newest transaction as the last one, unless that is known. In MariaDB the
+    /// domain must have had only one server.
     pub fn assume_last(&mut self, origin: &str) {
         if let Some(gtid) = self.newest(origin).filter(|_| self.last.is_none()) {
             let previous = gtid
@@ -251,7 +253,8 @@ impl LogPosition for GtidPosition {
     }
 }
 
-/// Bounds on a lock-free snapshot: it contains all transactions in `before`, and none after the offset `end`.
+/// Bounds on a lock-free snapshot: it contains all transactions in `before`, and none after the
+/// offset `end`.
 pub(crate) struct GtidBounds {
     /// `None`: it contains all transactions up to `end`, as in MariaDB.
     pub before: Option<GtidPosition>,

@@ -1,6 +1,7 @@
 //! Statements in the binary log: which tables they may have changed.
 //!
-//! Only ALTER TABLE is parsed. Any other that is not known to be harmless triggers a new snapshot of every table whose name it contains.
+//! Only ALTER TABLE is parsed. Any other that is not known to be harmless triggers a new snapshot
+//! of every table whose name it contains.
 
 use super::alter;
 use crate::database::TableName;
@@ -152,7 +153,8 @@ impl BinlogStatement {
             {
                 StatementEffect::Unknown
             }
-            // Views, triggers, routines, users and indexes change no rows, and a new table has none.
+            // Views, triggers, routines, users and indexes change no rows, and a new table has
+            // none.
             ("CREATE", _) | ("DROP", "INDEX" | "VIEW" | "TRIGGER" | "USER") => {
                 StatementEffect::Nothing
             }

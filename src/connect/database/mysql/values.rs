@@ -295,7 +295,8 @@ impl MySqlType {
     }
 }
 
-/// A TIME value: one signed big-endian number with the fraction in its last bytes. The library misreads negative ones with one or two digits.
+/// A TIME value: one signed big-endian number with the fraction in its last bytes. The library
+/// misreads negative ones with one or two digits.
 fn time(digits: u8, row: &mut ParseBuf<'_>) -> Result<String> {
     let fraction_bytes = u32::from(digits.min(6).div_ceil(2));
     let bytes = row

@@ -1,6 +1,7 @@
 //! Reads table definitions from PostgreSQL's catalog, and checks that the WAL records every change.
 //!
-//! The queries lock a user's table only to see whether an attached partition is empty, and only if nobody has locked it.
+//! The queries lock a user's table only to see whether an attached partition is empty, and only if
+//! nobody has locked it.
 
 use super::publication::PublicationMembership;
 use super::{PostgresSource, literal};
@@ -15,16 +16,19 @@ use eddyline_types::{Error, Result, SqlState};
 /// The OID of a table, as SQL.
 pub(super) fn oid_of(table: &TableName) -> String {
     format!(
-        "(SELECT c.oid FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname = {} AND c.relname = {})",
+        "(SELECT c.oid FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE \
+         n.nspname = {} AND c.relname = {})",
         literal(&table.schema),
         literal(&table.name)
     )
 }
 
-/// `tree(oid, links, is_native)`: a table and its partitions at all levels, or with `inherits` its children.
+/// `tree(oid, links, is_native)`: a table and its partitions at all levels, or with `inherits` its
+/// children.
 ///
-/// `links` changes when one is detached and attached again. `is_native` says that it was created in its place: ATTACH PARTITION updates
-/// the catalog row of each user column, so none is left from the command that made the system columns.
+/// `links` changes when one is detached and attached again. `is_native` says that it was created in
+/// its place: ATTACH PARTITION updates the catalog row of each user column, so none is left from
+/// the command that made the system columns.
 fn tree(oid: &str, inherits: bool) -> String {
     format!(
         "WITH RECURSIVE tree(oid, links, is_native) AS (SELECT {oid}::oid, '', true UNION ALL
@@ -35,7 +39,8 @@ fn tree(oid: &str, inherits: bool) -> String {
     )
 }
 
-/// The enum labels and composite fields within the type of attribute `a`, as [`SourceColumn::type_versions`].
+/// The enum labels and composite fields within the type of attribute `a`, as
+/// [`SourceColumn::type_versions`].
 const TYPE_VERSIONS: &str = "CASE WHEN a.atttypid >= 16384 THEN (
     WITH RECURSIVE used(id) AS (SELECT a.atttypid UNION SELECT part FROM used JOIN pg_type u ON u.oid = id, LATERAL (
       SELECT u.typbasetype UNION ALL SELECT u.typelem UNION ALL SELECT atttypid FROM pg_attribute WHERE attrelid = u.typrelid
@@ -44,7 +49,8 @@ const TYPE_VERSIONS: &str = "CASE WHEN a.atttypid >= 16384 THEN (
       SELECT e.oid || ' ' || e.xmin FROM pg_enum e WHERE enumtypid = id UNION ALL
       SELECT id || ' ' || string_agg(attisdropped::int::text, '' ORDER BY attnum) FROM pg_attribute WHERE attrelid = u.typrelid HAVING count(*) > 0) versions(version)) END";
 
-/// Our type for a built-in one, by its name in `pg_type` and its modifier. Anything else is kept as its text.
+/// Our type for a built-in one, by its name in `pg_type` and its modifier. Anything else is kept as
+/// its text.
 fn sql_type(name: &str, modifier: i64) -> String {
     let (precision, scale) = ((modifier - 4) >> 16, (((modifier - 4) & 0x7ff) ^ 1024) - 1024);
     match name {
@@ -64,8 +70,8 @@ fn sql_type(name: &str, modifier: i64) -> String {
 }
 
 impl PostgresSource {
-    /// Rows of name, type, built-in base type, modifier, is an array, generated, number, place in the key, type ID,
-    /// is private, has an initial value, labels, type versions.
+    /// Rows of name, type, built-in base type, modifier, is an array, generated, number, place in
+    /// the key, type ID, is private, has an initial value, labels, type versions.
     async fn attributes(&mut self, oid: &str) -> Result<TextRows> {
         let sql = format!(
             "WITH RECURSIVE base(attnum, type, modifier, is_array, depth) AS (
@@ -86,13 +92,14 @@ impl PostgresSource {
                     (SELECT json_agg(enumlabel ORDER BY enumlabel) FROM pg_enum WHERE enumtypid = t.oid AND NOT is_array), {TYPE_VERSIONS}
              FROM base JOIN pg_attribute a ON a.attrelid = {oid} AND a.attnum = base.attnum JOIN pg_type t ON t.oid = type
              ORDER BY a.attnum, depth DESC",
- tree(oid, true)
+            tree(oid, true)
         );
         self.client.query(&sql).await
     }
 
-    /// The table itself and its children, or its partitions. Rows of qualified name, replica identity, persistence, kind, OID, file node,
-    /// estimated rows, links, whether all its rows are in the log, schema, name.
+    /// The table itself and its children, or its partitions. Rows of qualified name, replica
+    /// identity, persistence, kind, OID, file node, estimated rows, links, whether all its rows are
+    /// in the log, schema, name.
     async fn leaves(&mut self, oid: &str, inherits: bool) -> Result<TextRows> {
         let sql = format!(
             "{} SELECT DISTINCT ON (c.oid) c.oid::regclass, relreplident, relpersistence, relkind, c.oid, relfilenode, reltuples::int8, links,
@@ -105,7 +112,8 @@ impl PostgresSource {
         self.client.query(&sql).await
     }
 
-    /// Checks that the log has the changes of a table's inheritance children, and adds their memberships to its version.
+    /// Checks that the log has the changes of a table's inheritance children, and adds their
+    /// memberships to its version.
     async fn check_children(&mut self, table: &mut UpstreamTable) -> Result<Result<()>> {
         for child in &table.children {
             let membership = self.membership(child).await?;
@@ -124,7 +132,8 @@ impl PostgresSource {
     }
 }
 
-/// A key is unique only within one table, so a parent with children is captured as a table without a key.
+/// A key is unique only within one table, so a parent with children is captured as a table without
+/// a key.
 fn check_inheritance(table: &UpstreamTable, leaves: &TextRows) -> Result<()> {
     let lacking = Vec::from_iter(
         leaves
@@ -138,7 +147,8 @@ fn check_inheritance(table: &UpstreamTable, leaves: &TextRows) -> Result<()> {
     Err(not_ready(
         format!("table {} has inheritance children, so no key identifies its rows", table.name),
         format!(
-            "Set REPLICA IDENTITY FULL on {}, or leave the children out with the table option inherit = 'false'.",
+            "Set REPLICA IDENTITY FULL on {}, or leave the children out with the table option \
+             inherit = 'false'.",
             lacking.join(", ")
         ),
     ))
@@ -158,12 +168,14 @@ fn check_leaves(leaves: &TextRows, root_identity: &str, has_key: bool) -> Result
             && !(has_key && identity != "n" && (identity == "i") == (root_identity == "i"))
         {
             let message = format!(
-                "table {name} has no replica identity; publishing it would make UPDATE and DELETE fail at the source"
+                "table {name} has no replica identity; publishing it would make UPDATE and DELETE \
+                 fail at the source"
             );
             return Err(not_ready(
                 message,
                 format!(
-                    "Give it a primary key that is not deferrable, or run ALTER TABLE {name} REPLICA IDENTITY FULL."
+                    "Give it a primary key that is not deferrable, or run ALTER TABLE {name} \
+                     REPLICA IDENTITY FULL."
                 ),
             ));
         }
@@ -261,7 +273,8 @@ impl UpstreamCatalog for PostgresSource {
             check_leaves(&leaves, first(&class, 2), !key.is_empty())?;
             if let Some(name) = unlogged {
                 let message = format!(
-                    "the replica identity of table {table} has the column \"{name}\", which is not published"
+                    "the replica identity of table {table} has the column \"{name}\", which is \
+                     not published"
                 );
                 return Err(not_ready(
                     message,
@@ -348,7 +361,8 @@ impl UpstreamCatalog for PostgresSource {
         Ok(rows.into_iter().flatten().flatten().collect())
     }
 
-    /// Changes that these transactions made before the table was published are neither in the log nor in a concurrent snapshot.
+    /// Changes that these transactions made before the table was published are neither in the log
+    /// nor in a concurrent snapshot.
     async fn writers(&mut self, table: &UpstreamTable) -> Result<Vec<String>> {
         let sql = format!(
             "{} SELECT DISTINCT coalesce('process ' || pid, 'prepared') || ', ' || virtualtransaction FROM pg_locks JOIN tree ON relation = tree.oid

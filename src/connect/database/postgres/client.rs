@@ -1,4 +1,5 @@
-//! A connection to PostgreSQL: login, the simple query protocol, and raw messages for replication, which `tokio-postgres` lacks.
+//! A connection to PostgreSQL: login, the simple query protocol, and raw messages for replication,
+//! which `tokio-postgres` lacks.
 
 use crate::database::TextRows;
 use crate::database::login::{CONNECT_TIMEOUT, DatabaseLogin, TlsMode, connection_failed};
@@ -284,7 +285,8 @@ impl PostgresClient {
                     }
                     (method, _) => {
                         return Err(Error::unsupported(format!(
-                            "PostgreSQL requested an unsupported authentication method (code {method})"
+                            "PostgreSQL requested an unsupported authentication method (code \
+                             {method})"
                         )));
                     }
                 },
@@ -305,7 +307,8 @@ impl PostgresClient {
             .await
     }
 
-    /// Gives the next row's values to `take`, in the format of [`eddyline_formats::changes`]. `false`: the statements are over.
+    /// Gives the next row's values to `take`, in the format of [`eddyline_formats::changes`].
+    /// `false`: the statements are over.
     pub(super) async fn next_row(&mut self, take: impl FnOnce(&[u8])) -> Result<bool> {
         let mut failure = None;
         loop {

@@ -1,6 +1,7 @@
 //! PostgreSQL as a source of changes.
 //!
-//! Reading order: `client` and `tls`, `position`, `replication` and `pgoutput` (the log), this file (snapshots), `catalog`, `publication`.
+//! Reading order: `client` and `tls`, `position`, `replication` and `pgoutput` (the log), this file
+//! (snapshots), `catalog`, `publication`.
 
 mod catalog;
 mod client;
@@ -27,13 +28,18 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 const BEGIN: &str = "ROLLBACK; BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY";
-/// Row security must fail a snapshot, not filter it. Lock waits are short because they stall the log.
-const SESSION: &str = "SET row_security = off; SET lock_timeout = '2s'; SET idle_in_transaction_session_timeout = 0; \
-                       SET synchronous_commit = local; SET jit = off; SELECT pg_is_in_recovery()";
+/// Row security must fail a snapshot, not filter it. Lock waits are short because they stall the
+/// log.
+const SESSION: &str = "SET row_security = off; SET lock_timeout = '2s'; SET \
+                       idle_in_transaction_session_timeout = 0; SET synchronous_commit = local; \
+                       SET jit = off; SELECT pg_is_in_recovery()";
 
-/// The end of the WAL, and the position up to which it can be streamed. A standby may be promoted while we are connected.
-const WAL_END: &str = "CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_insert_lsn() END";
-const WAL_FLUSHED: &str = "CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END";
+/// The end of the WAL, and the position up to which it can be streamed. A standby may be promoted
+/// while we are connected.
+const WAL_END: &str = "CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE \
+                       pg_current_wal_insert_lsn() END";
+const WAL_FLUSHED: &str = "CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE \
+                           pg_current_wal_flush_lsn() END";
 
 fn identifier(name: &str) -> String {
     Postgres.identifier(name)
@@ -69,7 +75,8 @@ impl PostgresSource {
         Ok((client, is_standby))
     }
 
-    /// The statement that starts a snapshot. ROLLBACK outside a transaction would write a warning into the server's log.
+    /// The statement that starts a snapshot. ROLLBACK outside a transaction would write a warning
+    /// into the server's log.
     fn begin_statement(&mut self) -> &'static str {
         if std::mem::replace(&mut self.is_in_snapshot, true) {
             BEGIN
@@ -78,11 +85,13 @@ impl PostgresSource {
         }
     }
 
-    /// The condition for the rows of some partitions, in a form that lets the server skip the others.
+    /// The condition for the rows of some partitions, in a form that lets the server skip the
+    /// others.
     async fn partition_filter(&mut self, oids: &[String]) -> Result<String> {
         let oids = oids.join(", ");
         let sql = format!(
-            "SELECT string_agg(coalesce(pg_get_partition_constraintdef(part), 'true'), ' OR ') FROM unnest(ARRAY[{oids}]::oid[]) part"
+            "SELECT string_agg(coalesce(pg_get_partition_constraintdef(part), 'true'), ' OR ') \
+             FROM unnest(ARRAY[{oids}]::oid[]) part"
         );
         Ok(format!(
             "({}) AND tableoid = ANY (ARRAY[{oids}]::oid[])",
@@ -154,7 +163,8 @@ impl CdcDatabase for PostgresSource {
         let rows = self.client.query(&sql).await?;
         let end: Lsn = first(&rows, 1).parse()?;
         if first(&rows, 2).parse::<Lsn>()? < end {
-            // Only flushed WAL is sent, and on a quiet server nothing else may flush it for a long time.
+            // Only flushed WAL is sent, and on a quiet server nothing else may flush it for a long
+            // time.
             let second = match &mut self.second {
                 Some(connected) => connected,
                 none => none.insert(Self::session(&self.options).await?.0),
@@ -235,7 +245,10 @@ impl CdcDatabase for PostgresSource {
         let slot = literal(&self.options.slot);
         let rows = self
             .client
-            .query(&format!("SELECT {WAL_FLUSHED}, (SELECT restart_lsn FROM pg_replication_slots WHERE slot_name = {slot})"))
+            .query(&format!(
+                "SELECT {WAL_FLUSHED}, (SELECT restart_lsn FROM pg_replication_slots WHERE \
+                 slot_name = {slot})"
+            ))
             .await?;
         let end: Lsn = first(&rows, 0).parse()?;
         let behind = |lsn: Lsn| end.0.saturating_sub(lsn.0);

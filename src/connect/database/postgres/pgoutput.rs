@@ -1,6 +1,7 @@
 //! Decodes `pgoutput` messages (protocol versions 1 and 2) into transactions.
 //!
-//! The messages of a transaction that is streamed before its commit are kept as they are, and decoded at the commit.
+//! The messages of a transaction that is streamed before its commit are kept as they are, and
+//! decoded at the commit.
 
 use super::client::{malformed, take, take_text};
 use super::position::{CommitRecord, Lsn, WalCommit};
@@ -268,8 +269,11 @@ impl<'a> PgOutputDecoder<'a> {
             }
         }
         if kind == b'I' && new.as_ref().is_some_and(|new| new.contains(&CdcValue::Unchanged)) {
-            effects
-                .invalidate(&relation.table, "a row entered the row filter without its large values (REPLICA IDENTITY FULL avoids this)");
+            effects.invalidate(
+                &relation.table,
+                "a row entered the row filter without its large values (REPLICA IDENTITY FULL \
+                 avoids this)",
+            );
         }
         rows.push(relation, |out| {
             old.iter().for_each(|old| {

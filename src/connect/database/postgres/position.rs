@@ -30,7 +30,8 @@ impl FromStr for Lsn {
     }
 }
 
-/// All transactions that committed before `lsn` are read. Rows are not ordered by their own LSNs: transactions interleave.
+/// All transactions that committed before `lsn` are read. Rows are not ordered by their own LSNs:
+/// transactions interleave.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct WalPosition {
     pub lsn: Lsn,
@@ -41,7 +42,8 @@ pub(crate) struct WalPosition {
     pub last_commit: Option<CommitRecord>,
 }
 
-/// Where a commit record starts, and its time in Unix microseconds. With time 0 it says that no commit with rows has followed `start`.
+/// Where a commit record starts, and its time in Unix microseconds. With time 0 it says that no
+/// commit with rows has followed `start`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CommitRecord {
     pub start: Lsn,
@@ -120,7 +122,8 @@ impl LogPosition for WalPosition {
     }
 }
 
-/// A snapshot identified by transaction IDs. An LSN is not enough: a commit is logged before it becomes visible.
+/// A snapshot identified by transaction IDs. An LSN is not enough: a commit is logged before it
+/// becomes visible.
 pub(crate) struct XidSnapshot {
     xmax: u32,
     running: Vec<u32>,

@@ -70,10 +70,12 @@ impl PublicationMembership {
 impl PostgresSource {
     pub(super) async fn membership(&mut self, table: &TableName) -> Result<PublicationMembership> {
         let oid = oid_of(table);
-        let by_schema = "OR EXISTS (SELECT FROM pg_publication_namespace WHERE pnpubid = p.oid AND pnnspid = c.relnamespace)";
+        let by_schema = "OR EXISTS (SELECT FROM pg_publication_namespace WHERE pnpubid = p.oid \
+                         AND pnnspid = c.relnamespace)";
         // A row filter does not apply if the table's schema is published too.
         let filter = format!(
-            "(SELECT r.oid FROM pg_class c WHERE prqual IS NOT NULL AND c.oid = prrelid AND NOT (false {by_schema}))"
+            "(SELECT r.oid FROM pg_class c WHERE prqual IS NOT NULL AND c.oid = prrelid AND NOT \
+             (false {by_schema}))"
         );
         let [filter, columns] =
             if self.client.version >= 15 { [filter.as_str(), "prattrs"] } else { ["NULL"; 2] };
@@ -90,7 +92,9 @@ impl PostgresSource {
                     concat_ws(' ', p.oid, p.xmin, r.oid), {columns}
              FROM pg_publication p LEFT JOIN pg_publication_rel r ON r.prpubid = p.oid AND r.prrelid = {oid} WHERE pubname = {}",
             published(&oid),
-            published(&format!("SELECT relid FROM pg_partition_ancestors({oid}) WHERE relid <> {oid}")),
+            published(&format!(
+                "SELECT relid FROM pg_partition_ancestors({oid}) WHERE relid <> {oid}"
+            )),
             literal(&self.options.publication)
         );
         let rows = self.client.query(&sql).await?;
@@ -124,7 +128,8 @@ impl PostgresSource {
         Ok(self.client.query(&sql).await?.first().map(|row| field(row, 0) == self.mark()))
     }
 
-    /// The publication starts empty: FOR ALL TABLES would make writes fail in tables without a replica identity.
+    /// The publication starts empty: FOR ALL TABLES would make writes fail in tables without a
+    /// replica identity.
     async fn create_publication(&mut self) -> Result<()> {
         if self.owns_publication().await?.is_some() {
             return Ok(());
@@ -139,10 +144,12 @@ impl PostgresSource {
         let generated =
             if self.client.version >= 18 { ", publish_generated_columns = stored" } else { "" };
         let sql = format!(
-            "CREATE PUBLICATION {name} WITH (publish_via_partition_root = true{generated}); COMMENT ON PUBLICATION {name} IS {}",
+            "CREATE PUBLICATION {name} WITH (publish_via_partition_root = true{generated}); \
+             COMMENT ON PUBLICATION {name} IS {}",
             literal(&self.mark())
         );
-        let remedy = "Grant the user CREATE on the database, or create a publication and name it in publication.name.";
+        let remedy = "Grant the user CREATE on the database, or create a publication and name it \
+                      in publication.name.";
         self.client.query(&sql).await.map(drop).map_err(|error| with_remedy(error, remedy))
     }
 
@@ -178,7 +185,13 @@ impl PostgresSource {
             literal(slot)
         );
         let rows = self.client.query(&sql).await?;
-        let free = self.client.query("SELECT count(*) < current_setting('max_replication_slots')::int FROM pg_replication_slots").await?;
+        let free = self
+            .client
+            .query(
+                "SELECT count(*) < current_setting('max_replication_slots')::int FROM \
+                 pg_replication_slots",
+            )
+            .await?;
         match (rows.is_empty(), first(&rows, 0), first(&rows, 1)) {
             (true, ..) if first(&free, 0) != "t" => Err(not_ready(
                 "all replication slots of the server are in use",

@@ -1,4 +1,5 @@
-//! The replication connection: finds or creates the slot, checks that the log continues our position, and reads it.
+//! The replication connection: finds or creates the slot, checks that the log continues our
+//! position, and reads it.
 
 use super::client::{BackendReader, FrontendWriter, PostgresClient, malformed, server_error, take};
 use super::pgoutput::{POSTGRES_EPOCH, PgOutputDecoder};
@@ -27,14 +28,16 @@ impl PostgresSource {
     async fn slot(&mut self) -> Result<Option<Result<Lsn, String>>> {
         let name = &self.options.slot;
         let sql = format!(
-            "SELECT confirmed_flush_lsn, wal_status, to_jsonb(s) ->> 'invalidation_reason' FROM pg_replication_slots s WHERE slot_name = {}",
+            "SELECT confirmed_flush_lsn, wal_status, to_jsonb(s) ->> 'invalidation_reason' FROM \
+             pg_replication_slots s WHERE slot_name = {}",
             literal(name)
         );
         let rows = self.client.query(&sql).await?;
         let Some(row) = rows.first() else { return Ok(None) };
         Ok(Some(match (field(row, 1), field(row, 2)) {
             ("lost", "" | "wal_removed") => Err(format!(
-                "the server has removed WAL that replication slot \"{name}\" needs (max_slot_wal_keep_size)"
+                "the server has removed WAL that replication slot \"{name}\" needs \
+                 (max_slot_wal_keep_size)"
             )),
             (_, "") => field(row, 0)
                 .parse()
@@ -49,7 +52,8 @@ impl PostgresSource {
     pub(super) async fn drop_slot(&mut self) -> Result<()> {
         let slot = literal(&self.options.slot);
         let sql = format!(
-            "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = {slot} AND database = current_database()"
+            "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name \
+             = {slot} AND database = current_database()"
         );
         for _ in 1..BUSY_ATTEMPTS {
             match self.client.query(&sql).await {
@@ -62,7 +66,8 @@ impl PostgresSource {
         self.client.query(&sql).await.map(drop)
     }
 
-    /// Fails unless the server retains all changes after a position. Returns the slot's confirmed position.
+    /// Fails unless the server retains all changes after a position. Returns the slot's confirmed
+    /// position.
     async fn check_continues(
         &mut self,
         replication: &mut PostgresClient,
@@ -90,18 +95,21 @@ impl PostgresSource {
         let name = self.options.slot.clone();
         match self.slot().await? {
             None => Err(gap(format_args!(
-                "replication slot \"{name}\" does not exist; it was dropped, or the server has failed over without it"
+                "replication slot \"{name}\" does not exist; it was dropped, or the server has \
+                 failed over without it"
             ))),
             Some(Err(reason)) => Err(gap(reason)),
             Some(Ok(confirmed)) if confirmed > ours.lsn => Err(gap(format_args!(
-                "replication slot \"{name}\" is at {confirmed}, past our position {}; it was recreated or read by another client",
+                "replication slot \"{name}\" is at {confirmed}, past our position {}; it was \
+                 recreated or read by another client",
                 ours.lsn
             ))),
             Some(Ok(_)) if server.lsn < ours.lsn && self.is_standby => {
                 Err(Error::unavailable("the standby has not replayed up to our position yet"))
             }
             Some(Ok(_)) if server.lsn < ours.lsn => Err(diverged()),
-            // A reader that stays connected through a promotion passes the fork under the old timeline's number.
+            // A reader that stays connected through a promotion passes the fork under the old
+            // timeline's number.
             Some(Ok(confirmed))
                 if fork == Lsn(0)
                     || fork < ours.lsn && confirmed <= fork && ours.last_commit.is_none() =>
@@ -115,7 +123,8 @@ impl PostgresSource {
         }
     }
 
-    /// Returns the slot's first position and the name of its snapshot. It waits for the transactions that are running.
+    /// Returns the slot's first position and the name of its snapshot. It waits for the
+    /// transactions that are running.
     async fn create_slot(
         &mut self,
         replication: &mut PostgresClient,
@@ -184,7 +193,8 @@ impl PostgresSource {
         let lsn = replay.map_or(position.lsn, |replay| replay.from);
         let protocol = if self.client.version >= 14 { "'2', streaming 'on'" } else { "'1'" };
         let command = format!(
-            "START_REPLICATION SLOT {} LOGICAL {lsn} (proto_version {protocol}, publication_names {publication})",
+            "START_REPLICATION SLOT {} LOGICAL {lsn} (proto_version {protocol}, publication_names \
+             {publication})",
             identifier(&slot)
         );
         start_copy(&mut replication, &command).await?;
@@ -226,7 +236,8 @@ async fn start_copy(replication: &mut PostgresClient, command: &str) -> Result<(
     }
 }
 
-/// Reads the unacknowledged log before our position again. It must end with the commit that we have read last.
+/// Reads the unacknowledged log before our position again. It must end with the commit that we have
+/// read last.
 #[derive(Clone, Copy)]
 struct HistoryCheck {
     from: Lsn,
@@ -277,7 +288,8 @@ async fn receive(
                 if keepalive.last() == Some(&1) {
                     feedback.is_asked.notify_one();
                 }
-                // All earlier commits have been sent, so the slot can advance while our tables are idle.
+                // All earlier commits have been sent, so the slot can advance while our tables are
+                // idle.
                 (decoder.xid.is_none() && end.0 > feedback.received.load(Ordering::Relaxed))
                     .then_some(WalCommit { end, ..WalCommit::default() })
             }

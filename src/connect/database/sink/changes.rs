@@ -1,4 +1,5 @@
-//! Writes a batch of changes, in an order that the target's foreign keys accept, and without merging keys.
+//! Writes a batch of changes, in an order that the target's foreign keys accept, and without
+//! merging keys.
 
 use super::spellings::{KeySpelling, SpellingCheck};
 use super::statements::SinkSqlBuilder;
@@ -13,7 +14,8 @@ use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::{HashMap, HashSet};
 
-/// A statement ends with the row that makes it this long. MySQL's smallest default for `max_allowed_packet` is 4 MiB.
+/// A statement ends with the row that makes it this long. MySQL's smallest default for
+/// `max_allowed_packet` is 4 MiB.
 const STATEMENT_BYTES: usize = 512 << 10;
 /// The same where PostgreSQL checks rows against each other at the end of a statement.
 const LONG_STATEMENT_BYTES: usize = 16 << 20;
@@ -40,7 +42,8 @@ impl RowChange {
 pub(super) fn merged_key(sql: &SinkSqlBuilder) -> Error {
     let columns = sql.key(|at| sql.name(at));
     let message = format!(
-        "its key would be rounded, or merged with another; give {columns} a binary collation or a wider type at the target"
+        "its key would be rounded, or merged with another; give {columns} a binary collation or a \
+         wider type at the target"
     );
     Error::user(SqlState::UNIQUE_VIOLATION, message)
 }
@@ -203,7 +206,8 @@ impl SinkSqlBuilder {
         }
         match self.is_postgres() {
             true => format!(
-                "WITH gone AS (DELETE FROM {target} WHERE {condition} RETURNING 1) SELECT count(*) FROM gone"
+                "WITH gone AS (DELETE FROM {target} WHERE {condition} RETURNING 1) SELECT \
+                 count(*) FROM gone"
             ),
             false => format!("DELETE {target} FROM {target}{joins} WHERE {condition}"),
         }
@@ -239,7 +243,8 @@ fn parents_first(rows: Vec<RowChange>) -> impl Iterator<Item = RowChange> {
 }
 
 impl DatabaseWriter {
-    /// Writes rows of [`SinkSqlBuilder::row_changes`], or none of them. The inner error says that the target rejects one.
+    /// Writes rows of [`SinkSqlBuilder::row_changes`], or none of them. The inner error says that
+    /// the target rejects one.
     pub(super) async fn try_rows(&mut self, rows: &[RowChange]) -> Result<Result<()>> {
         self.query("SAVEPOINT batch").await?;
         let written = self.write_rows(rows).await;
@@ -284,7 +289,8 @@ impl DatabaseWriter {
         }
     }
 
-    /// Deletes go first, because they free unique values. A referenced row waits until the upserts have moved its children.
+    /// Deletes go first, because they free unique values. A referenced row waits until the upserts
+    /// have moved its children.
     async fn write_rows(&mut self, rows: &[RowChange]) -> Result<()> {
         let (upserts, deletes) = rows.split_at(rows.partition_point(RowChange::is_upsert));
         let is_checked = self.spellings != SpellingCheck::Off
@@ -329,7 +335,8 @@ impl DatabaseWriter {
         Ok(())
     }
 
-    /// An upsert never changes a stored key. So if the target merges or rounds one of ours, no row has exactly that key afterwards.
+    /// An upsert never changes a stored key. So if the target merges or rounds one of ours, no row
+    /// has exactly that key afterwards.
     async fn upsert(&mut self, rows: &[RowChange]) -> Result<()> {
         let (head, tail) = self.statements.insert();
         for rows in self.statements.statements_of(rows) {

@@ -1,7 +1,8 @@
 //! Sinks into PostgreSQL and MySQL.
 //!
-//! Whole checkpoints are written in one transaction, together with the sink's position in a progress table. Locking that row first
-//! fences replaced writers. After a commit with an unknown outcome, the position is read back before anything is sent.
+//! Whole checkpoints are written in one transaction, together with the sink's position in a
+//! progress table. Locking that row first fences replaced writers. After a commit with an unknown
+//! outcome, the position is read back before anything is sent.
 
 mod changes;
 mod options;
@@ -60,7 +61,8 @@ pub(crate) async fn check_connection(spec: ConnectorSpec) -> Result<Vec<String>>
     let writer = DatabaseWriter::connect(&spec, String::new()).await?;
     let warning = |at: &usize| {
         format!(
-            "key column \"{}\" has another type at the target, where two of its values may be one key",
+            "key column \"{}\" has another type at the target, where two of its values may be one \
+             key",
             spec.columns[*at].name
         )
     };
@@ -72,7 +74,8 @@ pub(crate) async fn check_connection(spec: ConnectorSpec) -> Result<Vec<String>>
 
 /// Whether an error is caused by a row's data, so that a retry cannot help.
 fn rejects_row(error: &Error) -> bool {
-    // Two rows for one key, data exceptions, constraints, WITH CHECK OPTION, exceptions of triggers, and an index entry that is too large.
+    // Two rows for one key, data exceptions, constraints, WITH CHECK OPTION, exceptions of
+    // triggers, and an index entry that is too large.
     ["21", "22", "23", "44", "45", "P0", "54000"]
         .iter()
         .any(|class| error.sqlstate().0.starts_with(class))
@@ -157,7 +160,8 @@ impl DatabaseWriter {
             self.migrate_target().await?;
         }
         self.statements.rules = self.read_rules().await?;
-        let remedy = "The target needs the sink's columns, and for upserts a primary key or unique constraint on exactly primary_key.";
+        let remedy = "The target needs the sink's columns, and for upserts a primary key or \
+                      unique constraint on exactly primary_key.";
         for probe in self.statements.probes() {
             self.query(&probe).await.map_err(|error| {
                 if error.sqlstate().0.starts_with("42") { error.with_hint(remedy) } else { error }
@@ -179,7 +183,8 @@ impl DatabaseWriter {
             let created = self.query(&self.statements.create_progress()).await;
             // Another sink may have created it concurrently.
             if created.is_err() && self.query(&exists).await?.is_empty() {
-                let remedy = "Grant CREATE in the schema, or create the table as the manual shows; progress.table names another one.";
+                let remedy = "Grant CREATE in the schema, or create the table as the manual \
+                              shows; progress.table names another one.";
                 return created.map(drop).map_err(|error| {
                     error.context("the progress table cannot be created").with_hint(remedy)
                 });
@@ -231,7 +236,8 @@ impl SinkWriter for DatabaseWriter {
                 self.position
             );
             return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message).with_hint(
-                "It was restored, or has failed over to a replica that was behind. Empty the table, and create the sink again.",
+                "It was restored, or has failed over to a replica that was behind. Empty the \
+                 table, and create the sink again.",
             ));
         }
         Ok(Some(self.position))

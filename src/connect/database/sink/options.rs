@@ -102,7 +102,8 @@ fn from_jdbc(
                 return Err(invalid(
                     URL,
                     &format!("...{name}=..."),
-                    "parameters such as user, password, sslmode, useSSL, sslrootcert and currentSchema",
+                    "parameters such as user, password, sslmode, useSSL, sslrootcert and \
+                     currentSchema",
                 ));
             }
         };
@@ -186,7 +187,8 @@ impl TargetOptions {
         let changes_schema = options.flag(AUTO_SCHEMA_CHANGE, false)?;
         if changes_schema && spec.format != "upsert" {
             return Err(Error::unsupported(
-                "auto.schema.change needs type = 'upsert': a new column is filled by sending all rows again",
+                "auto.schema.change needs type = 'upsert': a new column is filled by sending all \
+                 rows again",
             ));
         }
         options.finish(&format!("connector \"{}\"", spec.connector))?;

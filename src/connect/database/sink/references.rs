@@ -1,7 +1,8 @@
 //! Foreign keys between the targets of two sinks, which commit separately.
 //!
-//! A new child waits for its parent's upsert, and a deleted parent for the changes of its children. Upserts are committed ahead of
-//! deletes that wait, so that the two sinks cannot wait for each other. The position stays: upserts may be repeated.
+//! A new child waits for its parent's upsert, and a deleted parent for the changes of its children.
+//! Upserts are committed ahead of deletes that wait, so that the two sinks cannot wait for each
+//! other. The position stays: upserts may be repeated.
 
 use super::DatabaseWriter;
 use super::changes::RowChange;
@@ -12,7 +13,8 @@ use eddyline_types::{Result, SqlState};
 use std::time::Duration;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
-/// Upserts wait for about twice this in all. Deletes wait twice as long again, because their children may be waiting too.
+/// Upserts wait for about twice this in all. Deletes wait twice as long again, because their
+/// children may be waiting too.
 const LAST_PAUSE: Duration = Duration::from_secs(3);
 
 /// A foreign key between the target and that of another sink.
@@ -27,7 +29,8 @@ struct SharedForeignKey {
 }
 
 impl DatabaseWriter {
-    /// As [`DatabaseWriter::try_rows`], but it first gives another sink time to satisfy a foreign key.
+    /// As [`DatabaseWriter::try_rows`], but it first gives another sink time to satisfy a foreign
+    /// key.
     pub(super) async fn try_rows_in_order(&mut self, rows: &[RowChange]) -> Result<Result<()>> {
         let mut last_pause =
             if rows.iter().all(RowChange::is_upsert) { LAST_PAUSE } else { LAST_PAUSE * 2 };
@@ -62,7 +65,8 @@ impl DatabaseWriter {
         }
     }
 
-    /// Returns whether all upserts are written. Where two targets reference each other, each needs some rows of the other first.
+    /// Returns whether all upserts are written. Where two targets reference each other, each needs
+    /// some rows of the other first.
     async fn upsert_ahead(&mut self, rows: &[RowChange]) -> Result<bool> {
         let (kept, _) = self.statements.split_removals(rows);
         if self.try_rows(&kept).await?.is_ok() {
@@ -80,7 +84,8 @@ impl DatabaseWriter {
         Ok(false)
     }
 
-    /// Whether a delete would remove rows of another sink. That may be about to move them, and would not restore their own children.
+    /// Whether a delete would remove rows of another sink. That may be about to move them, and
+    /// would not restore their own children.
     async fn would_cascade(&mut self, rows: &[RowChange]) -> Result<bool> {
         if rows.iter().all(RowChange::is_upsert) {
             return Ok(false);
@@ -112,8 +117,9 @@ impl DatabaseWriter {
         Ok(())
     }
 
-    /// For each column of a foreign key from or to the target: its name, the other schema and table, whether that is the child, its
-    /// qualified name if it is deferrable, whether it cascades, and the child's and the parent's column.
+    /// For each column of a foreign key from or to the target: its name, the other schema and
+    /// table, whether that is the child, its qualified name if it is deferrable, whether it
+    /// cascades, and the child's and the parent's column.
     fn foreign_keys_query(&self) -> String {
         let options = &self.statements.options;
         if self.statements.is_postgres() {

@@ -1,6 +1,8 @@
-//! Keeps apart text keys that the target converts to one value, such as `'7'` and `'07'` in an integer column.
+//! Keeps apart text keys that the target converts to one value, such as `'7'` and `'07'` in an
+//! integer column.
 //!
-//! A row of the target belongs to the canonical spelling of its key, unless the progress table has another one for it.
+//! A row of the target belongs to the canonical spelling of its key, unless the progress table has
+//! another one for it.
 
 use super::DatabaseWriter;
 use super::changes::{RowChange, merged_key};
@@ -23,7 +25,8 @@ const STATEMENT_ROWS: usize = 4096;
 pub(super) enum SpellingCheck {
     /// No key is converted, or the user may not delete from the progress table.
     Off,
-    /// The target had rows before the check began. The first spelling that is not canonical takes such a row.
+    /// The target had rows before the check began. The first spelling that is not canonical takes
+    /// such a row.
     Partial,
     Complete,
 }
@@ -36,7 +39,8 @@ pub(super) struct KeySpelling {
     written: Option<i64>,
 }
 
-/// The row of the progress table that marks a table as a sink's target. It has 1 for [`SpellingCheck::Complete`].
+/// The row of the progress table that marks a table as a sink's target. It has 1 for
+/// [`SpellingCheck::Complete`].
 pub(super) fn target_row(table: &TableName) -> String {
     format!("table {:016x}", xxh3_64(table.to_string().as_bytes()))
 }
@@ -79,7 +83,8 @@ impl SinkSqlBuilder {
             .any(|(at, to)| to.is_number() && !is_number(texts[*at].text(row)))
     }
 
-    /// The changes after which the target has the row, and the other deletes. A key that only changes its spelling keeps its row.
+    /// The changes after which the target has the row, and the other deletes. A key that only
+    /// changes its spelling keeps its row.
     pub fn split_removals(&self, rows: &[RowChange]) -> (Vec<RowChange>, Vec<RowChange>) {
         let upserted =
             rows.iter().filter(|row| row.is_upsert() && !self.rules.converted_keys.is_empty());
@@ -134,7 +139,8 @@ impl DatabaseWriter {
         })
     }
 
-    /// Records the spellings of the upserts, and fails if a row has another one. Returns the deletes that remove a row.
+    /// Records the spellings of the upserts, and fails if a row has another one. Returns the
+    /// deletes that remove a row.
     pub(super) async fn record_spellings(
         &mut self,
         upserts: &[RowChange],

@@ -108,19 +108,21 @@ impl SinkSqlBuilder {
         Self::list(self.options.key.iter().copied(), item)
     }
 
-    /// Timeouts: the server times out before the client, which releases its locks, and aborts a lost writer's transaction.
+    /// Timeouts: the server times out before the client, which releases its locks, and aborts a
+    /// lost writer's transaction.
     pub fn settings(&self) -> String {
         let millis = self.options.login.timeout.as_millis().min(i32::MAX as u128);
         match self.options.dialect {
             DatabaseDialect::Postgres => format!(
-                "SET LOCAL statement_timeout = {}; SET LOCAL idle_in_transaction_session_timeout = {millis}; \
-                 SET LOCAL synchronous_commit = on; SET LOCAL IntervalStyle = postgres",
+                "SET LOCAL statement_timeout = {}; SET LOCAL idle_in_transaction_session_timeout \
+                 = {millis}; SET LOCAL synchronous_commit = on; SET LOCAL IntervalStyle = postgres",
                 millis * 9 / 10
             ),
             DatabaseDialect::MySql => {
                 let seconds = (millis * 9 / 10_000).max(1);
                 format!(
-                    "SET innodb_lock_wait_timeout = {seconds}, lock_wait_timeout = {seconds}, wait_timeout = {}",
+                    "SET innodb_lock_wait_timeout = {seconds}, lock_wait_timeout = {seconds}, \
+                     wait_timeout = {}",
                     10 * seconds
                 )
             }
@@ -178,7 +180,8 @@ impl SinkSqlBuilder {
         )
     }
 
-    /// Statements that fail if the target lacks a column, a privilege or, in PostgreSQL, the key. They change nothing.
+    /// Statements that fail if the target lacks a column, a privilege or, in PostgreSQL, the key.
+    /// They change nothing.
     pub fn probes(&self) -> Vec<String> {
         let (head, tail) = self.insert();
         let insert = format!(
@@ -193,7 +196,8 @@ impl SinkSqlBuilder {
     /// Rows of index and column, for MySQL's unique keys.
     pub fn unique_keys(&self) -> String {
         format!(
-            "SELECT index_name, column_name FROM information_schema.statistics WHERE non_unique = 0 AND {}",
+            "SELECT index_name, column_name FROM information_schema.statistics WHERE non_unique = \
+             0 AND {}",
             self.is_table(&self.options.table)
         )
     }
@@ -233,7 +237,8 @@ impl SinkSqlBuilder {
         }) {
             Some((index, _)) => Err(not_ready(
                 format!(
-                    "unique key \"{index}\" of table {table} would let an upsert overwrite another row"
+                    "unique key \"{index}\" of table {table} would let an upsert overwrite \
+                     another row"
                 ),
                 "Make it a plain index.",
             )),
@@ -243,7 +248,8 @@ impl SinkSqlBuilder {
 
     pub fn create_progress(&self) -> String {
         format!(
-            "CREATE TABLE IF NOT EXISTS {} (sink varchar(128) PRIMARY KEY, changes bigint NOT NULL)",
+            "CREATE TABLE IF NOT EXISTS {} (sink varchar(128) PRIMARY KEY, changes bigint NOT \
+             NULL)",
             self.progress()
         )
     }

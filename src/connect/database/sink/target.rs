@@ -1,4 +1,5 @@
-//! What a sink reads from its target's catalog: how keys compare, foreign keys to the table itself, and whether it is still the same table.
+//! What a sink reads from its target's catalog: how keys compare, foreign keys to the table itself,
+//! and whether it is still the same table.
 
 use super::DatabaseWriter;
 use crate::database::{field, first, mysql};
@@ -11,18 +12,22 @@ use std::collections::BTreeMap;
 
 pub(super) const RESEND_HINT: &str = "CREATE OR REPLACE SINK delivers all rows again.";
 
-/// Properties of the target that decide how changes are written. Columns are positions among the sink's.
+/// Properties of the target that decide how changes are written. Columns are positions among the
+/// sink's.
 #[derive(Default)]
 pub(super) struct TargetRules {
-    /// Key columns in which the target may merge values, with the SQL around the column that compares it exactly.
+    /// Key columns in which the target may merge values, with the SQL around the column that
+    /// compares it exactly.
     pub inexact_keys: BTreeMap<usize, [String; 2]>,
-    /// Text key columns that the target converts to this type. `Utf8` stands for `char(n)`, which removes trailing spaces.
+    /// Text key columns that the target converts to this type. `Utf8` stands for `char(n)`, which
+    /// removes trailing spaces.
     pub converted_keys: BTreeMap<usize, DataType>,
     /// Key columns whose two types allow no exact comparison.
     pub unchecked_keys: Vec<usize>,
     /// MySQL's FLOAT key columns, which it compares in double precision.
     pub float_keys: Vec<usize>,
-    /// The referencing and the referenced columns of each foreign key that is checked or cascades before the commit.
+    /// The referencing and the referenced columns of each foreign key that is checked or cascades
+    /// before the commit.
     pub self_references: Vec<[Vec<usize>; 2]>,
 }
 
@@ -140,11 +145,17 @@ impl DatabaseWriter {
                 continue;
             };
             actions.push(match &theirs.attributes {
-                _ if sql.is_postgres() => format!("ALTER COLUMN {name} TYPE {wanted} USING {name}::{wanted}"),
+                _ if sql.is_postgres() => {
+                    format!("ALTER COLUMN {name} TYPE {wanted} USING {name}::{wanted}")
+                }
                 Some(attributes) => format!("MODIFY {name} {wanted}{attributes}"),
                 None => {
-                    let message = format!("column {name} of the target must become {wanted}, which would remove its other attributes");
-                    return Err(Error::user(SqlState::OBJECT_IN_USE, message).with_hint("Alter it at the target."));
+                    let message = format!(
+                        "column {name} of the target must become {wanted}, which would remove its \
+                         other attributes"
+                    );
+                    return Err(Error::user(SqlState::OBJECT_IN_USE, message)
+                        .with_hint("Alter it at the target."));
                 }
             });
         }
@@ -247,7 +258,8 @@ impl DatabaseWriter {
         format!("{} target", self.name)
     }
 
-    /// In PostgreSQL, the OIDs of the progress table and the target. In MySQL, the target's creation time, negative while it is empty.
+    /// In PostgreSQL, the OIDs of the progress table and the target. In MySQL, the target's
+    /// creation time, negative while it is empty.
     async fn identity(&mut self) -> Result<i64> {
         let target = self.statements.target();
         let sql = match self.statements.is_postgres() {
@@ -259,7 +271,8 @@ impl DatabaseWriter {
                 )
             }
             false => format!(
-                "SELECT unix_timestamp(create_time) * if(EXISTS (SELECT 1 FROM {target}), 1, -1) FROM information_schema.tables WHERE {}",
+                "SELECT unix_timestamp(create_time) * if(EXISTS (SELECT 1 FROM {target}), 1, -1) \
+                 FROM information_schema.tables WHERE {}",
                 self.statements.is_table(&self.statements.options.table)
             ),
         };

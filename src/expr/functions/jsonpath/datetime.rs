@@ -64,7 +64,8 @@ pub(super) fn text(value: &TemplateValue) -> String {
     }
 }
 
-/// `None`: a time of day does not compare with a date. If only one value has an offset, the other is in `zone`.
+/// `None`: a time of day does not compare with a date. If only one value has an offset, the other
+/// is in `zone`.
 pub(super) fn compare(
     left: &TemplateValue,
     right: &TemplateValue,

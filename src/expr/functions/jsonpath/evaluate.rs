@@ -254,9 +254,19 @@ impl<'a> PathEvaluator<'a, '_> {
             PathExpr::Sign(sign, inner) => {
                 for item in self.operands(inner)? {
                     out.push(match (item.json().kind(), *sign) {
-                        (JsonKind::Number, "-") => number(Numeric::parse(item.json().text())?.negated())?,
+                        (JsonKind::Number, "-") => {
+                            number(Numeric::parse(item.json().text())?.negated())?
+                        }
                         (JsonKind::Number, _) => item,
-                        _ => return Err(error("2203B", format!("operand of unary jsonpath operator {sign} is not a numeric value"))),
+                        _ => {
+                            return Err(error(
+                                "2203B",
+                                format!(
+                                    "operand of unary jsonpath operator {sign} is not a numeric \
+                                     value"
+                                ),
+                            ));
+                        }
                     });
                 }
                 return Ok(());

@@ -1,5 +1,6 @@
-//! Checks the function reference in this folder against the registry. `tests/manual/function_reference.py` describes the format of the
-//! files and generates the manual's pages from them.
+//! Checks the function reference in this folder against the registry.
+//! `tests/manual/function_reference.py` describes the format of the files and generates the
+//! manual's pages from them.
 
 use super::chapters;
 use crate::registry;

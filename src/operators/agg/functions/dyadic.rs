@@ -54,7 +54,8 @@ impl DyadicRational {
         self.mantissa.sign() == Sign::NoSign
     }
 
-    /// Appends the exponent (i32), a length (u32) and the mantissa in two's complement, all little-endian.
+    /// Appends the exponent (i32), a length (u32) and the mantissa in two's complement, all
+    /// little-endian.
     pub fn write(&self, bytes: &mut Vec<u8>) {
         let zeros = self.mantissa.trailing_zeros().unwrap_or(0);
         let mantissa = (&self.mantissa >> zeros).to_signed_bytes_le();

@@ -1,4 +1,5 @@
-//! `sum` and `avg` of integers and decimals. Sums are exact in 128 and 256 bits: they wrap as a whole, and are checked when the result is given.
+//! `sum` and `avg` of integers and decimals. Sums are exact in 128 and 256 bits: they wrap as a
+//! whole, and are checked when the result is given.
 
 use super::IncrementalAggregate;
 use crate::agg::records::{AggRows, GroupRecords, GroupRecordsMut, add, read128, write128};

@@ -1,5 +1,5 @@
-//! `sum` and `avg` of floats. Sums are compensated (Neumaier 1974), count NaN and infinities apart and carry multiples of 2^1023, so a retraction takes back
-//! exactly what was added.
+//! `sum` and `avg` of floats. Sums are compensated (Neumaier 1974), count NaN and infinities apart
+//! and carry multiples of 2^1023, so a retraction takes back exactly what was added.
 
 use super::IncrementalAggregate;
 use crate::agg::counts::OrderedCounts;
@@ -10,7 +10,8 @@ use arrow::datatypes::{DataType, Float64Type};
 use eddyline_types::Result;
 use std::sync::Arc;
 
-/// Seven words: the sum, its compensation, the counts of NaN, +inf, -inf and of all values, and how many times 2^1023 belongs to the sum.
+/// Seven words: the sum, its compensation, the counts of NaN, +inf, -inf and of all values, and how
+/// many times 2^1023 belongs to the sum.
 pub struct FloatSum {
     pub is_average: bool,
     pub output: DataType,

@@ -1,4 +1,5 @@
-//! `min` and `max`. Over append-only input the extreme is all the state; otherwise it is read from the group's values.
+//! `min` and `max`. Over append-only input the extreme is all the state; otherwise it is read from
+//! the group's values.
 
 use super::IncrementalAggregate;
 use crate::agg::counts::OrderedCounts;
@@ -9,7 +10,8 @@ use arrow::buffer::NullBuffer;
 use arrow::datatypes::DataType;
 use eddyline_types::Result;
 
-/// A value of at most 128 bits takes two words and a presence flag. Any other takes one word that refers to its bytes.
+/// A value of at most 128 bits takes two words and a presence flag. Any other takes one word that
+/// refers to its bytes.
 pub struct MinMaxAggregate {
     is_max: bool,
     codec: ValueCodec,

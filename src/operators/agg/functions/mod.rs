@@ -1,6 +1,8 @@
-//! Incrementally maintained aggregate functions. Each file has one function's state, update, result and reference model for tests.
+//! Incrementally maintained aggregate functions. Each file has one function's state, update, result
+//! and reference model for tests.
 //!
-//! Most are sums over weights, so order within an epoch does not matter and states add up. The others read their result from the group's values in order.
+//! Most are sums over weights, so order within an epoch does not matter and states add up. The
+//! others read their result from the group's values in order.
 
 mod boolean;
 mod count;
@@ -44,7 +46,8 @@ pub trait IncrementalAggregate: Send {
         columns: &[ArrayRef],
     ) -> Result<usize>;
 
-    /// The result of each record. One that is out of range is NULL, and its position is pushed to `overflows`.
+    /// The result of each record. One that is out of range is NULL, and its position is pushed to
+    /// `overflows`.
     fn results(&self, records: GroupRecords<'_>, overflows: &mut Vec<usize>) -> Result<ArrayRef>;
 
     /// Whether the state is empty, so that a group without rows can be removed.
@@ -52,7 +55,8 @@ pub trait IncrementalAggregate: Send {
         words.iter().all(|word| *word == 0)
     }
 
-    /// Completes a record before it is read. `values` are the group's, if the call keeps them in order.
+    /// Completes a record before it is read. `values` are the group's, if the call keeps them in
+    /// order.
     fn settle(&mut self, _words: &mut [u64], _values: Option<&OrderedCounts>) -> Result<()> {
         Ok(())
     }

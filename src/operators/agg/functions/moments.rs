@@ -1,6 +1,8 @@
-//! `regr_sxy`, the sum of `(x - avg(x)) * (y - avg(y))`, from which variance, covariance, correlation and regression follow.
+//! `regr_sxy`, the sum of `(x - avg(x)) * (y - avg(y))`, from which variance, covariance,
+//! correlation and regression follow.
 //!
-//! The sums of x, y and x * y are exact, so the result does not depend on order, and an outlier that is retracted leaves nothing behind.
+//! The sums of x, y and x * y are exact, so the result does not depend on order, and an outlier
+//! that is retracted leaves nothing behind.
 
 use super::IncrementalAggregate;
 use super::dyadic::{DyadicRational, split};
@@ -12,7 +14,8 @@ use hashbrown::HashMap;
 use num_bigint::BigInt;
 use std::sync::Arc;
 
-/// Three words: a reference to the sums, the count of pairs, and the count of pairs with NaN or an infinity.
+/// Three words: a reference to the sums, the count of pairs, and the count of pairs with NaN or an
+/// infinity.
 #[derive(Default)]
 pub struct CoMoment {
     sums: ByteArena,

@@ -1,4 +1,5 @@
-//! `percentile_disc`, `percentile_cont` and `mode`: read from the group's values, in time logarithmic in their number.
+//! `percentile_disc`, `percentile_cont` and `mode`: read from the group's values, in time
+//! logarithmic in their number.
 
 use super::IncrementalAggregate;
 use super::min_max::MinMaxAggregate;

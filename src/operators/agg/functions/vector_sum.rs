@@ -1,4 +1,5 @@
-//! `sum` and `avg` of vectors. The sum of each element is exact, so a retraction leaves nothing behind.
+//! `sum` and `avg` of vectors. The sum of each element is exact, so a retraction leaves nothing
+//! behind.
 
 use super::IncrementalAggregate;
 use super::dyadic::{DyadicRational, split, take};
@@ -16,8 +17,9 @@ pub struct VectorSum {
     sums: ByteArena,
 }
 
-/// The count and the sums of the vectors of each length. A group with several lengths has no result until all but one are retracted.
-/// Each length is stored as a u32, followed by the count as an i64 and the sums.
+/// The count and the sums of the vectors of each length. A group with several lengths has no result
+/// until all but one are retracted. Each length is stored as a u32, followed by the count as an i64
+/// and the sums.
 #[derive(Default)]
 struct VectorTotals(BTreeMap<usize, (i64, Vec<DyadicRational>)>);
 

@@ -1,10 +1,10 @@
-//! The writer of an HNSW index. Its graphs and their logs are in `eddyline_hnsw`; searches use the graphs that it has in memory, or
-//! replay the logs.
+//! The writer of an HNSW index. Its graphs and their logs are in `eddyline_hnsw`; searches use the
+//! graphs that it has in memory, or replay the logs.
 //!
 //! New rows are inserted on arrival, in batches that use all cores, which applies backpressure.
-//! Removals wait for the barrier, so a row that is reinserted with the same
-//! key and vector leaves the graph unchanged. A segment with many removed entries is rebuilt incrementally: each barrier moves some of
-//! its live entries to the open segment.
+//! Removals wait for the barrier, so a row that is reinserted with the same key and vector leaves
+//! the graph unchanged. A segment with many removed entries is rebuilt incrementally: each barrier
+//! moves some of its live entries to the open segment.
 
 mod segments;
 
@@ -24,11 +24,13 @@ use segments::{EntryLocation, WriterSegments};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// Rows that a backfill reads at a time, and that may be in flight on a channel to the writer. A barrier waits behind all of them.
+/// Rows that a backfill reads at a time, and that may be in flight on a channel to the writer. A
+/// barrier waits behind all of them.
 pub const BUILD_ROWS: usize = 128;
 /// Insertions of one step, for each core.
 const STEP_ROWS: usize = 16;
-/// Entries that a rebuild moves at a barrier, besides one for each new row. Writers of the table wait for them.
+/// Entries that a rebuild moves at a barrier, besides one for each new row. Writers of the table
+/// wait for them.
 const MOVES: usize = 128;
 
 /// A row's key and the hash of its vector.
@@ -71,7 +73,8 @@ pub struct VectorIndexWriter {
 }
 
 impl VectorIndexWriter {
-    /// An operator whose output is stored in the table `heads`. A segment is full when a reader needs `segment_bytes` for it.
+    /// An operator whose output is stored in the table `heads`. A segment is full when a reader
+    /// needs `segment_bytes` for it.
     pub fn new(
         node: &VectorIndexNode,
         input: &SchemaRef,

@@ -1,4 +1,5 @@
-//! The writer's view of a vector index: a head and unwritten pages per segment, and at most two resident graphs.
+//! The writer's view of a vector index: a head and unwritten pages per segment, and at most two
+//! resident graphs.
 
 use crate::models::numbers;
 use crate::state::write::StateTable;
@@ -211,9 +212,11 @@ impl WriterSegments {
         self.remove((segment, entry)).map(|()| taken)
     }
 
-    /// Writes the epoch's pages and deletes those of empty segments. Returns the changes of the heads.
+    /// Writes the epoch's pages and deletes those of empty segments. Returns the changes of the
+    /// heads.
     pub fn write(&mut self, cx: &mut OpContext) -> Result<Vec<(SegmentHead, i64)>> {
-        // A page is its segment, its number, its stamp and its records; one without records is deleted.
+        // A page is its segment, its number, its stamp and its records; one without records is
+        // deleted.
         let (mut pages, mut heads): (Vec<([i64; 3], Vec<u8>)>, _) = (Vec::new(), Vec::new());
         for part in self.parts.values_mut().filter(|part| !part.log.pages.is_empty()) {
             heads.extend(part.stored.map(|head| (head, -1)));

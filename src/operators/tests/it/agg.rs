@@ -1,4 +1,5 @@
-//! Hash aggregate against a naive model: after every barrier, what was emitted sums to the aggregate of all input.
+//! Hash aggregate against a naive model: after every barrier, what was emitted sums to the
+//! aggregate of all input.
 
 use super::driver::{MemoryTables, OperatorDriver};
 use super::rows::{

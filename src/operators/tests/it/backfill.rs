@@ -1,4 +1,5 @@
-//! Backfill over a table that changes meanwhile: at every barrier the output is a part of the table, in the end it is the table.
+//! Backfill over a table that changes meanwhile: at every barrier the output is a part of the
+//! table, in the end it is the table.
 
 use super::driver::{MemoryTables, OperatorDriver};
 use super::rows::{ModelRow, TextBag, accumulate, chunk, random_row, schema, table};
@@ -175,7 +176,8 @@ fn the_output_is_a_growing_part_of_a_changing_table() {
             } else if random.random_range(0..6) == 0 {
                 pair.recover();
                 output = saved.clone();
-                // Keyed tables need no model update: deleting a missing row is a valid case for them.
+                // Keyed tables need no model update: deleting a missing row is a valid case for
+                // them.
                 if weighted {
                     break;
                 }

@@ -1,4 +1,5 @@
-//! Simulates an operator's task: serves state from in-memory tables, tracks the last checkpoint and injects crashes.
+//! Simulates an operator's task: serves state from in-memory tables, tracks the last checkpoint and
+//! injects crashes.
 
 use arrow::array::{Array, BinaryArray, RecordBatch};
 use arrow::compute;

@@ -1,4 +1,5 @@
-//! Hash join against a nested loop: after every barrier, what was emitted sums to the join of all input.
+//! Hash join against a nested loop: after every barrier, what was emitted sums to the join of all
+//! input.
 
 use super::driver::{MemoryTables, OperatorDriver};
 use super::rows::{

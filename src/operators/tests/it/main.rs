@@ -1,6 +1,7 @@
 //! How operators are tested: a driver with tables in memory, naive models, text scripts.
 //!
-//! [`driver`] plays the task, [`rows`] makes and reads chunks, [`scripts`] runs the files in `scripts/`; one file of property tests per operator.
+//! [`driver`] plays the task, [`rows`] makes and reads chunks, [`scripts`] runs the files in
+//! `scripts/`; one file of property tests per operator.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 

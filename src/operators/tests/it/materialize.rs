@@ -1,4 +1,5 @@
-//! The three writers against maps: after every barrier the table is what the model says, and so is the sum of what was passed on.
+//! The three writers against maps: after every barrier the table is what the model says, and so is
+//! the sum of what was passed on.
 
 use super::driver::{MemoryTables, OperatorDriver};
 use super::rows::{

@@ -1,4 +1,5 @@
-//! Rows in order against a naive model: after every barrier, what was emitted sums to the first rows of every partition.
+//! Rows in order against a naive model: after every barrier, what was emitted sums to the first
+//! rows of every partition.
 
 use super::driver::{MemoryTables, OperatorDriver};
 use super::rows::{ModelBag, TextBag, accumulate, add, random_changes, schema, table, text};

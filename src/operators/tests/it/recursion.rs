@@ -1,4 +1,5 @@
-//! Reachable pairs of a graph against a naive search: after every barrier, what was emitted sums to the closure, however edges come and go.
+//! Reachable pairs of a graph against a naive search: after every barrier, what was emitted sums to
+//! the closure, however edges come and go.
 
 use super::driver::{MemoryTables, OperatorDriver};
 use super::rows::{
@@ -130,7 +131,8 @@ fn what_is_reachable_follows_every_change_of_the_graph() {
     }
 }
 
-/// A cycle under UNION ALL is truncated with an error record. The result is correct again once the cycle is removed.
+/// A cycle under UNION ALL is truncated with an error record. The result is correct again once the
+/// cycle is removed.
 #[test]
 fn a_recursion_without_end_is_cut_and_recovers() {
     let row = |a: i64, b: i64, weight: i64| (vec![Some(a), Some(b)], weight);

@@ -136,7 +136,8 @@ pub fn random_row(random: &mut SmallRng, ranges: &[i64]) -> ModelRow {
         .collect()
 }
 
-/// Random changes that leave no row of `bag` with a negative count, in random order (so that a row may be retracted before it is inserted).
+/// Random changes that leave no row of `bag` with a negative count, in random order (so that a row
+/// may be retracted before it is inserted).
 pub fn random_changes(
     random: &mut SmallRng,
     bag: &mut ModelBag,

@@ -1,7 +1,8 @@
 //! Golden tests of operators from text scripts. `BLESS=1` rewrites the expected output.
 //!
-//! Lines: `# comment`; `push PORT` followed by a chunk's text and an empty line; `barrier`, `checkpoint`, `background`; `recover` drops the operator and
-//! builds it again from what was written at the last checkpoint. What an event gives stands below it behind `>`.
+//! Lines: `# comment`; `push PORT` followed by a chunk's text and an empty line; `barrier`,
+//! `checkpoint`, `background`; `recover` drops the operator and builds it again from what was
+//! written at the last checkpoint. What an event gives stands below it behind `>`.
 
 use super::agg::{self, call};
 use super::backfill::{BackfillFixture, upstream};

@@ -1,6 +1,8 @@
-//! Micro-benchmarks of operators: `cargo test --release -p eddyline-operators speed -- --ignored --nocapture --test-threads 1`.
+//! Micro-benchmarks of operators: `cargo test --release -p eddyline-operators speed -- --ignored
+//! --nocapture --test-threads 1`.
 //!
-//! CPU time of the thread, so a loaded machine matters little. State writes are encoded and sorted, then thrown away.
+//! CPU time of the thread, so a loaded machine matters little. State writes are encoded and sorted,
+//! then thrown away.
 
 use super::agg::{self, call};
 use super::driver::MemoryTables;
@@ -90,7 +92,8 @@ impl BenchmarkRun {
         self.written += self.cx.writes.drain(..).map(|w| w.rows.num_rows()).sum::<usize>();
     }
 
-    /// Pushes chunks, with a barrier every `per_barrier` chunks and a checkpoint every tenth barrier; prints the cost per row.
+    /// Pushes chunks, with a barrier every `per_barrier` chunks and a checkpoint every tenth
+    /// barrier; prints the cost per row.
     fn measure(&mut self, name: &str, chunks: &[(usize, Chunk)], per_barrier: usize) {
         let (emitted, written) = (self.emitted, self.written);
         let (mut in_push, mut in_barrier, mut in_checkpoint) = (0, 0, 0);
@@ -111,7 +114,8 @@ impl BenchmarkRun {
         let per_row = |nanos: u64| nanos as f64 / rows as f64;
         let total = per_row(in_push + in_barrier + in_checkpoint);
         println!(
-            "{name}: {total:.0} ns/row ({:.2} M rows/s): push {:.0}, plain barriers {:.0}, checkpoints {:.0}; {rows} rows in, {} out, {} written, {} MiB",
+            "{name}: {total:.0} ns/row ({:.2} M rows/s): push {:.0}, plain barriers {:.0}, \
+             checkpoints {:.0}; {rows} rows in, {} out, {} written, {} MiB",
             1e3 / total,
             per_row(in_push),
             per_row(in_barrier),
@@ -184,7 +188,8 @@ fn join_run(case: &join::JoinCase) -> BenchmarkRun {
     BenchmarkRun::new(Box::new(operator), tables)
 }
 
-/// Auctions and 15 times as many bids on recent auctions, joined on the auction's number (as in Nexmark q4 and q9).
+/// Auctions and 15 times as many bids on recent auctions, joined on the auction's number (as in
+/// Nexmark q4 and q9).
 fn auctions_and_bids(schemas: &[SchemaRef; 2], rounds: i64, unique: bool) -> Vec<(usize, Chunk)> {
     let mut random = eddyline_env::random::seeded(1);
     let mut chunks = Vec::new();

@@ -116,7 +116,8 @@ fn a_failed_create_leaves_nothing_and_answers_its_statement() {
     assert_eq!(rig.reset(BuildTarget::Job(2)), ["propose drop [2]"]);
     assert_eq!(rig.applied(), ["refuse 1 22012"]);
     assert!(rig.coordinator.domains[&DomainId(d)].is_running(), "its upstream did not notice");
-    // The same while it backfills: the domain rolls back, the job is gone, the failure does not count.
+    // The same while it backfills: the domain rolls back, the job is gone, the failure does not
+    // count.
     rig.create(2, "v", &[t]);
     rig.applied();
     rig.built(BuildTarget::Job(3));

@@ -1,4 +1,5 @@
-//! Tables of event -> effects. Effects print as short lines; epochs print as e1, e2, ... in the order of their injection.
+//! Tables of event -> effects. Effects print as short lines; epochs print as e1, e2, ... in the
+//! order of their injection.
 
 mod failures;
 mod scopes;

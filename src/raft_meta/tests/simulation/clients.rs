@@ -41,7 +41,8 @@ impl MetaSimulation {
         match (ask, result) {
             (SimRequest::Create(_), Ok(MetaReply::Created(id))) => {
                 self.count("creates");
-                // It may be dropped as soon as it is visible, which is before its creator hears of it.
+                // It may be dropped as soon as it is visible, which is before its creator hears of
+                // it.
                 let status = self.state.catalog.jobs.get(&id.into()).map(|j| &j.status);
                 assert!(
                     status == Some(&JobStatus::Running) || self.dropping.contains_key(&id),

@@ -1,10 +1,15 @@
-//! Seeded simulation: coordinators of one leader after the other, several compute nodes and Raft, as models under a virtual clock, with random DDL, DML waits,
-//! failures, slow answers, crashes, nodes that are cut off and leaders that are deposed; then a quiet phase in which everything must come to rest.
+//! Seeded simulation: coordinators of one leader after the other, several compute nodes and Raft,
+//! as models under a virtual clock, with random DDL, DML waits, failures, slow answers, crashes,
+//! nodes that are cut off and leaders that are deposed; then a quiet phase in which everything must
+//! come to rest.
 //!
-//! Checked all along: epochs increase over everything; one uncollected barrier per domain; the first barrier of a shard is `Initial` or
-//! attaches it; a checkpoint is committed when all its nodes have uploaded, in order, and never refused to the leader; nothing of a deposed one is applied; builds start from the
-//! durable epoch, with no shard left over; frontiers go back only with a new generation; what was acknowledged is in the durable state, whoever acknowledged it.
-//! `EDDYLINE_SEED=n` runs one seed, with `EDDYLINE_TRACE=1` it tells all that happens; `EDDYLINE_SEEDS=n` runs so many instead of 1,000 (10,000 nightly).
+//! Checked all along: epochs increase over everything; one uncollected barrier per domain; the
+//! first barrier of a shard is `Initial` or attaches it; a checkpoint is committed when all its
+//! nodes have uploaded, in order, and never refused to the leader; nothing of a deposed one is
+//! applied; builds start from the durable epoch, with no shard left over; frontiers go back only
+//! with a new generation; what was acknowledged is in the durable state, whoever acknowledged it.
+//! `EDDYLINE_SEED=n` runs one seed, with `EDDYLINE_TRACE=1` it tells all that happens;
+//! `EDDYLINE_SEEDS=n` runs so many instead of 1,000 (10,000 nightly).
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -124,7 +129,8 @@ struct MetaSimulation {
     counts: BTreeMap<&'static str, u64>,
 }
 
-/// Short intervals bring several checkpoints in flight, and uploads that end while an earlier commit is on its way.
+/// Short intervals bring several checkpoints in flight, and uploads that end while an earlier
+/// commit is on its way.
 fn config(seed: u64) -> CoordinatorConfig {
     let (barrier_interval_ms, checkpoint_interval_ms) =
         [(100, 1000), (5, 10), (20, 20)][seed as usize % 3];
@@ -364,7 +370,8 @@ impl MetaSimulation {
         self.lead();
     }
 
-    /// Changes the leader. The old leader's proposal is already replicated, arrives late, or is duplicated.
+    /// Changes the leader. The old leader's proposal is already replicated, arrives late, or is
+    /// duplicated.
     fn depose(&mut self) {
         self.count("depositions");
         if let Some(changes) = self.last_command.take().filter(|_| self.rng.random_bool(0.5)) {

@@ -1,4 +1,5 @@
-//! Simulated compute nodes: they build, pass barriers, upload, fail, crash, and deliver stale messages after a partition.
+//! Simulated compute nodes: they build, pass barriers, upload, fail, crash, and deliver stale
+//! messages after a partition.
 
 use super::graphs::upload;
 use super::{MetaSimulation, ScheduledEvent};

@@ -1,4 +1,5 @@
-//! PostgreSQL's built-in types, functions, operators and keywords, which drivers look up in `pg_catalog`.
+//! PostgreSQL's built-in types, functions, operators and keywords, which drivers look up in
+//! `pg_catalog`.
 //!
 //! `export.sh` writes the rows as tab-separated text. A table is parsed on first use.
 
@@ -64,7 +65,8 @@ fn keyword_columns() -> SchemaRef {
     ])
 }
 
-/// A column without NULLs becomes NOT NULL, so that rows of user objects get its type's zero where they set nothing.
+/// A column without NULLs becomes NOT NULL, so that rows of user objects get its type's zero where
+/// they set nothing.
 fn parse(table: &str, export: &str) -> Result<RecordBatch, ArrowError> {
     let mut lines = export.lines().map(|line| line.split('\t').collect::<Vec<_>>());
     let header = lines.next().unwrap_or_default();

@@ -1,4 +1,5 @@
-//! CREATE OR REPLACE with `background_ddl`. The staged relation records what it replaces, so its node finishes the swap also after a restart.
+//! CREATE OR REPLACE with `background_ddl`. The staged relation records what it replaces, so its
+//! node finishes the swap also after a restart.
 
 use super::catch_up;
 use super::dependents::ReplacementCatalogs;
@@ -38,7 +39,8 @@ pub(crate) fn is_requested(session: &Session, replace: &ReplaceRelations) -> boo
             .is_some_and(|old| old.kind == RelationKind::MaterializedView)
 }
 
-/// Refuses to drop relations, or columns of one, that a replacement in the background reads. Statements do not see it as a dependent.
+/// Refuses to drop relations, or columns of one, that a replacement in the background reads.
+/// Statements do not see it as a dependent.
 pub(crate) fn check_unread(session: &Session, relations: &[ObjectId]) -> Result<()> {
     let catalog = session.frontend.catalog();
     for (new, _) in catalog
@@ -173,7 +175,8 @@ async fn swap_in(frontend: &Frontend, new: &Relation, pending: PendingReplacemen
         () = orphaned => return Err(Error::user(SqlState::UNDEFINED_TABLE, "the view was dropped or replaced meanwhile")),
         result = catch_up::read_backlog(frontend, new.id, &cancel) => result?,
     }
-    // The statement's privileges were checked when it began, and dependents are bound with those of their owners.
+    // The statement's privileges were checked when it began, and dependents are bound with those of
+    // their owners.
     let settings =
         [("default_transaction_read_only", false), ("allow_state_loss", pending.allows_loss)];
     let mut session = frontend.open(SessionOptions {

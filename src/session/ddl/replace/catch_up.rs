@@ -25,9 +25,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
-/// How long the old relation's sources pause at a time. They resume by themselves, so a lost session cannot stop a pipeline.
+/// How long the old relation's sources pause at a time. They resume by themselves, so a lost
+/// session cannot stop a pipeline.
 const PAUSE: Duration = Duration::from_secs(4);
-/// A reader that stands still for this long will not get what the old one has read: that has expired.
+/// A reader that stands still for this long will not get what the old one has read: that has
+/// expired.
 const STALL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The sources of a plan that have stored messages.
@@ -61,7 +63,8 @@ pub(super) fn check_not_paused(
     .with_hint("Resume it with ALTER SOURCE."))
 }
 
-/// Waits until a new job has finished its backfill, and a view has read what its sources had when it started.
+/// Waits until a new job has finished its backfill, and a view has read what its sources had when
+/// it started.
 pub(super) async fn read_backlog(
     frontend: &Frontend,
     id: ObjectId,
@@ -108,7 +111,8 @@ pub(super) async fn read_backlog(
     }
 }
 
-/// The positions of old and new jobs in the splits that the old ones read, by old job, source and split.
+/// The positions of old and new jobs in the splits that the old ones read, by old job, source and
+/// split.
 type SplitPositions = BTreeMap<(JobId, ObjectId, String), (u64, Option<u64>)>;
 
 async fn positions(frontend: &Frontend, shared: &[(JobId, JobId, ObjectId)]) -> SplitPositions {
@@ -123,7 +127,8 @@ async fn positions(frontend: &Frontend, shared: &[(JobId, JobId, ObjectId)]) -> 
     paired.collect()
 }
 
-/// Pauses the sources of old jobs until their replacements have read as far, so that no row disappears at the swap.
+/// Pauses the sources of old jobs until their replacements have read as far, so that no row
+/// disappears at the swap.
 async fn reach_offsets(
     session: &Session,
     pairs: &[(ObjectId, ObjectId)],
@@ -171,7 +176,8 @@ async fn reach_offsets(
         // Shards see the pause at a barrier.
         commit::flush(session, cancel).await?;
         let now = positions(frontend, &shared).await;
-        // A file that only the old job knows is either gone, or newer than the replacement's last listing.
+        // A file that only the old job knows is either gone, or newer than the replacement's last
+        // listing.
         let wait = if now.values().any(|(old, new)| new.is_some_and(|new| new < *old)) {
             STALL_TIMEOUT
         } else {
@@ -202,7 +208,8 @@ pub(crate) async fn before_commit(session: &Session, cancel: &CancelToken) -> Re
     reach_offsets(session, &pairs, cancel).await
 }
 
-/// Whether a dependent that takes only some changes can take those of the swap, judging by today's rows. Its shards check again.
+/// Whether a dependent that takes only some changes can take those of the swap, judging by today's
+/// rows. Its shards check again.
 pub(super) async fn check_differences(
     session: &Session,
     pairs: &[(ObjectId, ObjectId)],
@@ -250,7 +257,8 @@ pub(super) async fn check_differences(
     Ok(Ok(()))
 }
 
-/// The views whose temporal joins would look rows up again, because a reader's differences update them.
+/// The views whose temporal joins would look rows up again, because a reader's differences update
+/// them.
 pub(super) async fn repeated_lookups(
     session: &Session,
     reader: ObjectId,
@@ -333,7 +341,8 @@ async fn changes_hidden_keys(
     Ok(keys > 0 && rows > values)
 }
 
-/// Waits for the model and function results of a new view while fewer and fewer are missing. Warns if some remain.
+/// Waits for the model and function results of a new view while fewer and fewer are missing. Warns
+/// if some remain.
 pub(crate) async fn wait_for_calls(
     session: &Session,
     id: ObjectId,
@@ -380,7 +389,8 @@ pub(crate) async fn wait_for_calls(
     Ok(None)
 }
 
-/// Lets a replaced sink deliver the changes from before its successor's backfill. Warns if it cannot.
+/// Lets a replaced sink deliver the changes from before its successor's backfill. Warns if it
+/// cannot.
 pub(super) async fn drain_sink(
     session: &Session,
     old: &Relation,
@@ -438,7 +448,8 @@ pub(super) async fn drain_sink(
             && start.elapsed() > PAUSE
         {
             let message = format!(
-                "sink \"{}\" cannot deliver its last changes, because this transaction has locked its table",
+                "sink \"{}\" cannot deliver its last changes, because this transaction has locked \
+                 its table",
                 old.name
             );
             return Err(Error::user(SqlState::OBJECT_IN_USE, message)

@@ -41,7 +41,8 @@ pub(super) struct ReplacementCatalogs {
     /// The relation that the statement names.
     root: ObjectId,
     is_rewrite: bool,
-    /// A kept index has the old rows until the commit, so later statements must not read it. After TRUNCATE, a new one costs nothing.
+    /// A kept index has the old rows until the commit, so later statements must not read it. After
+    /// TRUNCATE, a new one costs nothing.
     rebuilds_indexes: bool,
 }
 
@@ -175,8 +176,9 @@ impl ReplacementCatalogs {
 
     /// Plans a dependent anew, with its owner's privileges.
     pub fn rebuild(&self, session: &Session, old: &Relation) -> Result<CreateRelation> {
-        // A rewrite of a table changes no definition, so a dependent goes on reading what it reads now.
-        // pg_dump relies on that: it adds primary keys before it grants. A function has the privileges of its callers.
+        // A rewrite of a table changes no definition, so a dependent goes on reading what it reads
+        // now. pg_dump relies on that: it adds primary keys before it grants. A function has the
+        // privileges of its callers.
         plan(
             session,
             &self.after,
@@ -222,7 +224,8 @@ impl ReplacementCatalogs {
                 None => Ok(KeptRelation { relation, graph: None }),
             });
         }
-        // Its definition must stay valid, and its owner must not gain rows without the privilege to read them.
+        // Its definition must stay valid, and its owner must not gain rows without the privilege to
+        // read them.
         let replanned = self.rebuild(session, old).map_err(|error| incompatible(old, &error))?;
         if visible_columns(&replanned.relation) != visible_columns(old) && job.is_none() {
             return Ok(Err(RewireObstacle::new("its columns change")));
@@ -256,7 +259,8 @@ impl ReplacementCatalogs {
         })
     }
 
-    /// A domain or composite type that a job casts to, and whose constraints call the replaced function.
+    /// A domain or composite type that a job casts to, and whose constraints call the replaced
+    /// function.
     fn changed_domain(&self, old: &Relation) -> Option<&Arc<Relation>> {
         self.before
             .relations
@@ -277,7 +281,8 @@ impl ReplacementCatalogs {
         before.zip(new.graph.as_ref()).is_some_and(|(before, after)| is_same_plan(&before, after))
     }
 
-    /// A reader of a replaced source continues at its offsets, with a plan for the new columns and options.
+    /// A reader of a replaced source continues at its offsets, with a plan for the new columns and
+    /// options.
     fn over_source(
         &self,
         (old, new): (&Relation, &Relation),
@@ -374,7 +379,8 @@ impl ReplacementCatalogs {
         Ok(kept)
     }
 
-    /// A reader that is rebuilt runs until the swap is complete, so it would get NULLs that its state cannot hold.
+    /// A reader that is rebuilt runs until the swap is complete, so it would get NULLs that its
+    /// state cannot hold.
     fn check_readers(
         &self,
         session: &Session,

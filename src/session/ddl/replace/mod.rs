@@ -1,7 +1,9 @@
-//! CREATE OR REPLACE, table rewrites and RECOVER: a new relation is built beside the old one, and swapped in at commit.
+//! CREATE OR REPLACE, table rewrites and RECOVER: a new relation is built beside the old one, and
+//! swapped in at commit.
 //!
-//! `dependents` decides for each dependent whether it keeps running or is rebuilt. `catch_up` waits for sources and sinks, and
-//! `background` finishes a replacement that no statement waits for. Decision 0038 has the reasons.
+//! `dependents` decides for each dependent whether it keeps running or is rebuilt. `catch_up` waits
+//! for sources and sinks, and `background` finishes a replacement that no statement waits for.
+//! Decision 0038 has the reasons.
 
 pub(crate) mod background;
 pub(super) mod catch_up;
@@ -267,7 +269,8 @@ impl DdlRun<'_> {
                     }
                 }
             }
-            // A script of pg_dump creates its views, loads the rows, and only then adds primary keys.
+            // A script of pg_dump creates its views, loads the rows, and only then adds primary
+            // keys.
             if !self.session.variables.is_on("check_function_bodies")
                 && old.definition.ends_with("WITH NO DATA")
             {

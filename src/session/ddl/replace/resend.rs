@@ -1,4 +1,5 @@
-//! Decides whether an upsert sink can be rebuilt without loss. Its successor deletes nothing, so it must have the same keys.
+//! Decides whether an upsert sink can be rebuilt without loss. Its successor deletes nothing, so it
+//! must have the same keys.
 
 use super::dependents::ReplacementCatalogs;
 use crate::prepared::BindEnvironment;
@@ -58,7 +59,8 @@ fn key_digest(
     }
 }
 
-/// The digests of the keys before and after; `None` if the target would not recognize the new keys as the old ones.
+/// The digests of the keys before and after; `None` if the target would not recognize the new keys
+/// as the old ones.
 fn key_digests(
     session: &Session,
     catalogs: &ReplacementCatalogs,
@@ -80,7 +82,8 @@ fn key_digests(
         (column.name.clone(), (!converts && !is_same_text).then(|| column.data_type.clone()))
     };
     old.iter().map(identity).eq(new.iter().map(identity)).then_some(())?;
-    // The old keys stay as they are unless the new type holds them, so that rounding shows as a difference.
+    // The old keys stay as they are unless the new type holds them, so that rounding shows as a
+    // difference.
     let common = Vec::from_iter(old.into_iter().zip(new).map(|(old, new)| {
         if sql_types::holds(&new.data_type, &old.data_type) { new } else { old }
     }));
@@ -90,7 +93,8 @@ fn key_digests(
     ])
 }
 
-/// Whether a relation is an upsert sink that has the same keys over its replaced inputs. A dry run has no rows to compare.
+/// Whether a relation is an upsert sink that has the same keys over its replaced inputs. A dry run
+/// has no rows to compare.
 pub(super) async fn keeps_keys(
     session: &Session,
     catalogs: &ReplacementCatalogs,

@@ -1,4 +1,5 @@
-//! Change data capture: sources that read a database's log, their tables, IMPORT FOREIGN SCHEMA, RESNAPSHOT and VERIFY TABLE.
+//! Change data capture: sources that read a database's log, their tables, IMPORT FOREIGN SCHEMA,
+//! RESNAPSHOT and VERIFY TABLE.
 
 use super::create::{created, read_columns};
 use crate::bind::Binder;
@@ -20,7 +21,8 @@ fn wrong_kind(message: String, hint: &str) -> Error {
     Error::user(SqlState::WRONG_OBJECT_TYPE, message).with_hint(hint)
 }
 
-/// Resolves a CDC source. SELECT on it gives access to everything that its upstream database user can read.
+/// Resolves a CDC source. SELECT on it gives access to everything that its upstream database user
+/// can read.
 fn source(binder: &Binder<'_>, name: &ObjectName) -> Result<Arc<Relation>> {
     let source = binder.relation(name)?;
     if !source.is_cdc() {
@@ -109,7 +111,8 @@ fn table_spec(tree: &CreateTree, table: &str) -> Result<ConnectorSpec> {
     Ok(spec)
 }
 
-/// `CREATE TABLE name (*) FROM ..`: columns are discovered from the source. Such a table follows schema changes by default.
+/// `CREATE TABLE name (*) FROM ..`: columns are discovered from the source. Such a table follows
+/// schema changes by default.
 pub(super) fn bind_star(
     binder: &Binder<'_>,
     tree: &CreateTree,
@@ -198,7 +201,8 @@ pub(super) fn check_rename(binder: &Binder<'_>, source: eddyline_types::ObjectId
         .is_some_and(|spec| spec.connector == MONGODB_CDC)
     {
         return Err(Error::unsupported(
-            "a column of a captured collection cannot be renamed, because its name is its path in the document",
+            "a column of a captured collection cannot be renamed, because its name is its path in \
+             the document",
         )
         .with_hint("Rename it in a view."));
     }

@@ -17,7 +17,8 @@ use eddyline_types::sql_types::legacy_storage;
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use sqlparser::ast::ObjectName;
 
-/// Refuses a constraint on a relation whose rows do not all pass through sessions, which enforce it. A sink can drop a row that fails a CHECK.
+/// Refuses a constraint on a relation whose rows do not all pass through sessions, which enforce
+/// it. A sink can drop a row that fails a CHECK.
 pub(super) fn check_enforceable(catalog: &Catalog, table: &Relation, what: &str) -> Result<()> {
     let has_sink =
         || catalog.dependents(table.id).any(|sink| sink.target_table() == Some(table.id));
@@ -107,7 +108,8 @@ pub(super) fn positions(
     Ok(positions)
 }
 
-/// Adds a constraint other than the primary key to a table, and appends its follow-up steps to `steps`.
+/// Adds a constraint other than the primary key to a table, and appends its follow-up steps to
+/// `steps`.
 pub(super) fn add(
     binder: &Binder<'_>,
     table: &mut Relation,
@@ -246,7 +248,8 @@ fn foreign_key(
         || sets && table.columns.iter().any(is_derived)
     {
         return Err(Error::unsupported(
-            "a referential action that changes rows is not supported in an append-only table or beside generated columns",
+            "a referential action that changes rows is not supported in an append-only table or \
+             beside generated columns",
         ));
     }
     let (name, deferral) = (tree.name.clone().unwrap_or_default(), tree.deferral);
@@ -302,7 +305,8 @@ pub(super) fn redefined(old: &Relation, new: Relation) -> DdlStep {
     })
 }
 
-/// Drops the foreign keys for which `lost` names something that they need, or refuses without CASCADE.
+/// Drops the foreign keys for which `lost` names something that they need, or refuses without
+/// CASCADE.
 pub(super) fn without_foreign_keys(
     binder: &Binder<'_>,
     cascade: bool,

@@ -106,7 +106,8 @@ impl Binder<'_> {
         }
     }
 
-    /// A catalog-only relation, or the statement's result if the name exists and IF NOT EXISTS was given.
+    /// A catalog-only relation, or the statement's result if the name exists and IF NOT EXISTS was
+    /// given.
     pub(crate) fn new_named(
         &self,
         name: &ObjectName,
@@ -119,7 +120,8 @@ impl Binder<'_> {
         })
     }
 
-    /// Records what the query of a view or sink has read. A definition that is bound again keeps its inputs.
+    /// Records what the query of a view or sink has read. A definition that is bound again keeps
+    /// its inputs.
     fn set_inputs(&self, relation: &mut Relation) {
         let catalog = self.context.catalog;
         relation.depends_on = self.reads.borrow().iter().copied().collect();
@@ -217,9 +219,14 @@ fn bind_source(
     mut relation: Relation,
 ) -> Result<BoundStatement> {
     if let Some(key) = tree.primary_key.first() {
-        return Err(Error::unsupported("PRIMARY KEY on a source is not supported: a source keeps no rows")
-            .with_hint("Use CREATE TABLE with the same connector; then a new row replaces an older one with its key.")
-            .with_position(key.position));
+        return Err(Error::unsupported(
+            "PRIMARY KEY on a source is not supported: a source keeps no rows",
+        )
+        .with_hint(
+            "Use CREATE TABLE with the same connector; then a new row replaces an older one with \
+             its key.",
+        )
+        .with_position(key.position));
     }
     tree.columns.iter().try_for_each(check_not_numbered)?;
     relation.columns = columns(binder, tree)?;
@@ -393,7 +400,8 @@ fn bind_sink(
     Ok(created(relation, Some(stream.graph), tree.if_not_exists, stream.notices))
 }
 
-/// A sink has no option for its search path. Of inputs with one name, it keeps those that its own text names.
+/// A sink has no option for its search path. Of inputs with one name, it keeps those that its own
+/// text names.
 fn forget_shadowed_inputs(binder: &Binder<'_>, sink: &mut Relation) {
     let target = sink.target_table();
     let is_named =

@@ -1,7 +1,8 @@
 //! Prints a stored definition with today's names.
 //!
-//! The text is edited as little as possible, and an edit counts only if the result has the plan of the stored definition. If none has,
-//! each changed input becomes a subquery that restores its columns. The result is for display: it never changes what a relation means.
+//! The text is edited as little as possible, and an edit counts only if the result has the plan of
+//! the stored definition. If none has, each changed input becomes a subquery that restores its
+//! columns. The result is for display: it never changes what a relation means.
 
 use super::rename::through_parenthesis;
 use crate::bind::names::folded;
@@ -24,7 +25,8 @@ use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 use std::sync::LazyLock;
 
-/// A view or sink whose text binds in today's catalog as it did when it was created. `None` if its stored text does.
+/// A view or sink whose text binds in today's catalog as it did when it was created. `None` if its
+/// stored text does.
 pub fn with_current_names(
     relation: &Relation,
     catalog: &Catalog,
@@ -162,7 +164,8 @@ struct QueryNames {
     references: Vec<Vec<Ident>>,
     /// References that are whole items of a select list, and so name a column of the result.
     bare_items: Vec<Span>,
-    /// Each `*` that stands for one item of FROM, with the qualifier of that, and whether it is written.
+    /// Each `*` that stands for one item of FROM, with the qualifier of that, and whether it is
+    /// written.
     stars: Vec<(Span, Ident, bool)>,
 }
 

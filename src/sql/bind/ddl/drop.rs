@@ -90,7 +90,8 @@ pub(crate) fn bind_drop(
     Ok(ddl.into())
 }
 
-/// Whether the planner chose this index for a join. That is not a dependency of the query, so the index can be dropped.
+/// Whether the planner chose this index for a join. That is not a dependency of the query, so the
+/// index can be dropped.
 fn is_joined(binder: &Binder<'_>, index: &Relation) -> bool {
     let jobs = binder
         .context
@@ -166,7 +167,8 @@ fn dropping(
     })
 }
 
-/// Drops relations that are listed with their dependents, and with CASCADE the foreign keys of other tables that need them.
+/// Drops relations that are listed with their dependents, and with CASCADE the foreign keys of
+/// other tables that need them.
 pub(super) fn drop_steps(
     binder: &Binder<'_>,
     order: &[Arc<Relation>],

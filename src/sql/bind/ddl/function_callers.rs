@@ -1,5 +1,5 @@
-//! What replacing or dropping a function does to constraints, generated columns and indexes. They record no dependency on it, so their
-//! text is searched for its calls.
+//! What replacing or dropping a function does to constraints, generated columns and indexes. They
+//! record no dependency on it, so their text is searched for its calls.
 
 use super::{deploy, qualify};
 use crate::bind::{Binder, dml, stored_names};
@@ -15,7 +15,8 @@ use eddyline_types::{Error, ObjectId, Result, SqlState};
 use sqlparser::tokenizer::Token;
 use std::sync::Arc;
 
-/// The steps and notices that go before the replacement or creation of `old`. `reads` are the dependencies of `new`.
+/// The steps and notices that go before the replacement or creation of `old`. `reads` are the
+/// dependencies of `new`.
 pub(super) fn follow_replacement(
     binder: &Binder<'_>,
     old: &Relation,
@@ -103,7 +104,8 @@ fn argument_count<'t>(tokens: impl Iterator<Item = &'t Token>) -> usize {
     count
 }
 
-/// Whether an expression of a relation calls one of some functions, which come with their schemas, or casts to one of some domains.
+/// Whether an expression of a relation calls one of some functions, which come with their schemas,
+/// or casts to one of some domains.
 fn uses(
     text: &str,
     of: &Relation,
@@ -143,7 +145,8 @@ fn index_expressions(of: &Relation) -> impl Iterator<Item = &String> {
     })
 }
 
-/// A notice for each relation that stays although it calls a dropped function. PostgreSQL refuses such a DROP, but our releases did not.
+/// A notice for each relation that stays although it calls a dropped function. PostgreSQL refuses
+/// such a DROP, but our releases did not.
 pub(super) fn remaining_callers(catalog: &Catalog, dropped: &[Arc<Relation>]) -> Vec<String> {
     let functions = Vec::from_iter(
         dropped.iter().filter_map(|of| Some((&*of.schema_name, of.function.as_ref()?))),
@@ -215,7 +218,8 @@ impl FunctionCallers<'_> {
             {
                 let (column, table) = (&column.name, &was.name);
                 self.notices.push(format!(
-                    "generated column \"{column}\" of \"{table}\" is no longer valid, so writes or a restore of its dump will fail: {}",
+                    "generated column \"{column}\" of \"{table}\" is no longer valid, so writes \
+                     or a restore of its dump will fail: {}",
                     error.message()
                 ));
             }
@@ -242,7 +246,8 @@ impl FunctionCallers<'_> {
 
     /// Each column has its own copy of its domain.
     fn follow_domain(&mut self, domain: &mut Arc<DomainType>, of: &Relation) -> Result<()> {
-        // A domain's own copy has no ID. A replacement binds its function a second time, in a catalog without the domain.
+        // A domain's own copy has no ID. A replacement binds its function a second time, in a
+        // catalog without the domain.
         let mut own = self.after.relations.get(&domain.of.id).map_or(of, AsRef::as_ref).clone();
         if own.as_domain().is_none() {
             return Ok(());

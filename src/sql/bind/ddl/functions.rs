@@ -80,7 +80,8 @@ pub(super) fn create(
         }
         let mut ddl =
             super::function_callers::follow_replacement(binder, existing, &function, &planned)?;
-        // A replacement keeps the owner, the privileges and the name. Only one of an earlier release may need a new name.
+        // A replacement keeps the owner, the privileges and the name. Only one of an earlier
+        // release may need a new name.
         let is_shared = existing.owner != binder.context.user
             || binder.context.catalog.grants.contains_key(&PrivilegeObject::Relation(existing.id));
         if is_shared
@@ -415,7 +416,8 @@ impl Binder<'_> {
         schemas.into_iter().flat_map(move |s| named().filter(move |(r, _)| r.schema_name == s))
     }
 
-    /// A script of pg_dump has no search path, and expects that no body is bound. There, names mean what they do in the function's schema.
+    /// A script of pg_dump has no search path, and expects that no body is bound. There, names mean
+    /// what they do in the function's schema.
     fn resolvable(&self, function: &FunctionDef, schema: &str) -> FunctionDef {
         let mut function = function.clone();
         if function.procedural.is_none() && self.context.search_path.is_empty() {

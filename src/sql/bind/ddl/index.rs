@@ -1,5 +1,5 @@
-//! CREATE INDEX. An index on columns is a copy of its table in another order, which queries read in the table's place.
-//! An expression or partial index holds its keys and the table's key.
+//! CREATE INDEX. An index on columns is a copy of its table in another order, which queries read in
+//! the table's place. An expression or partial index holds its keys and the table's key.
 
 use super::sequences::free_name;
 use super::{constraints, create, index_methods};
@@ -125,7 +125,8 @@ pub(super) fn declared(
     }
     if method == IndexMethod::Btree && columns.is_empty() && table.time != Default::default() {
         return Err(Error::unsupported(
-            "an expression or partial index is not supported with a watermark or a retention period",
+            "an expression or partial index is not supported with a watermark or a retention \
+             period",
         ));
     }
     let is_own =

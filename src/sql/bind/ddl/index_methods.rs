@@ -57,7 +57,8 @@ fn check_class(key: &IndexKey, of: VectorType) -> Result<()> {
     ))
 }
 
-/// The distance that the operator class or `distance_type` names. The key gets the class, for the index's definition.
+/// The distance that the operator class or `distance_type` names. The key gets the class, for the
+/// index's definition.
 fn distance(
     method: &str,
     table: &Relation,

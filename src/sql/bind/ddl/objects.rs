@@ -27,7 +27,8 @@ pub(crate) fn bind_object(binder: &Binder<'_>, tree: &ObjectTree) -> Result<Boun
         ObjectTree::CreateConnection { name, options, if_not_exists } => {
             check_secrets(binder, options)?;
             let mut options = options.clone();
-            // RisingWave's `type` option is ignored: a connection here is a set of options for any connector.
+            // RisingWave's `type` option is ignored: a connection here is a set of options for any
+            // connector.
             options.remove("type");
             let connection = ConnectionDef { options, owner: binder.context.user.to_owned() };
             change(
@@ -205,7 +206,8 @@ fn configure(
     Ok(DdlStatement { alter_connector: Some(changes), ..statement }.into())
 }
 
-/// REPLAY ERRORS: decodes the failed messages of a source or table again and inserts them into a table.
+/// REPLAY ERRORS: decodes the failed messages of a source or table again and inserts them into a
+/// table.
 fn replay(
     binder: &Binder<'_>,
     from: &ObjectName,
@@ -244,8 +246,9 @@ fn replay(
     let mut jobs = vec![from.id.to_string()];
     jobs.extend(binder.context.catalog.dependents(from.id).map(|r| r.id.to_string()));
     let text = format!(
-        "SELECT payload, source_position::text FROM (SELECT DISTINCT source_position, payload FROM eddy_catalog.errors \
-         WHERE kind = 'decode' AND payload IS NOT NULL AND job IN ({}) AND ({})) e",
+        "SELECT payload, source_position::text FROM (SELECT DISTINCT source_position, payload \
+         FROM eddy_catalog.errors WHERE kind = 'decode' AND payload IS NOT NULL AND job IN ({}) \
+         AND ({})) e",
         jobs.join(", "),
         condition.unwrap_or("true")
     );

@@ -108,8 +108,12 @@ fn apply_options(
             // RisingWave's name for what every server's function does here.
             "always_retry_on_network_error" if is_link && parse_bool(value).unwrap_or(false) => {}
             _ => {
-                return Err(Error::unsupported(format!("option \"{name}\" is not supported for this function")).with_hint(
-                    "The options are timeout; memory_limit in JavaScript and Python; and batch for their scalar functions with arguments.",
+                return Err(Error::unsupported(format!(
+                    "option \"{name}\" is not supported for this function"
+                ))
+                .with_hint(
+                    "The options are timeout; memory_limit in JavaScript and Python; and batch \
+                     for their scalar functions with arguments.",
                 ));
             }
         }

@@ -1,4 +1,5 @@
-//! Stored SQL for a reader with another search path: `pg_dump` has none, and needs every name with its schema.
+//! Stored SQL for a reader with another search path: `pg_dump` has none, and needs every name with
+//! its schema.
 
 use crate::bind::names::folded;
 use crate::bind::options::ViewOptions;
@@ -61,7 +62,8 @@ fn byte_of(text: &str, at: Location) -> usize {
     line + text[line..].chars().take(at.column as usize - 1).map(char::len_utf8).sum::<usize>()
 }
 
-/// A query or an expression of a stored relation. Relations, functions, types and sequences get their schema unless `path` finds them.
+/// A query or an expression of a stored relation. Relations, functions, types and sequences get
+/// their schema unless `path` finds them.
 pub fn qualified(text: &str, catalog: &Catalog, of: Option<&Relation>, path: &[String]) -> String {
     let option = of.and_then(|of| ViewOptions::of(of).search_path);
     let written = stored_names::search_path(
@@ -84,8 +86,8 @@ pub(crate) fn qualified_in(text: &str, catalog: &Catalog, schema: &str) -> Strin
 }
 
 impl Binder<'_> {
-    /// Qualifies the names in a table's new expression if the session's search path gives them another meaning than the table's, or if a
-    /// later function in the table's schema could.
+    /// Qualifies the names in a table's new expression if the session's search path gives them
+    /// another meaning than the table's, or if a later function in the table's schema could.
     pub(crate) fn pinned(&self, text: &str, schema: &str) -> String {
         let catalog = self.context.catalog;
         if !text.contains('(')

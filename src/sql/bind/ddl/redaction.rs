@@ -1,7 +1,8 @@
 //! Redacts credentials in SQL text, by the statement's structure and the declared types of options.
 //!
-//! A credential is the value of an option of a connector, a part of one, an option of a model call, or what follows the name of a
-//! secret or a role. The work is done on tokens, so it also covers a statement that is cut off, and a definition that an earlier release damaged.
+//! A credential is the value of an option of a connector, a part of one, an option of a model call,
+//! or what follows the name of a secret or a role. The work is done on tokens, so it also covers a
+//! statement that is cut off, and a definition that an earlier release damaged.
 
 use crate::bind::expr::embeddings::{as_call, endpoint_of};
 use crate::parse::{ObjectTree, SqlWords, StatementTree, TextPositions, parse};
@@ -18,7 +19,8 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-/// Maximum bytes shown of a statement that may hold credentials, because tokenizing it is not charged to a memory budget.
+/// Maximum bytes shown of a statement that may hold credentials, because tokenizing it is not
+/// charged to a memory budget.
 const MAX_SHOWN: usize = 64 << 10;
 
 /// The functions whose first argument has the options of an endpoint.
@@ -94,7 +96,8 @@ fn assignment(lexemes: &[Lexeme]) -> Option<(String, &[Lexeme])> {
     (lexemes[at].token == Token::Eq || lexemes[at].is("to")).then(|| (name, &lexemes[at + 1..]))
 }
 
-/// The options in a statement's `WITH (...)`, `ENCODE x (...)`, `SET (...)` and `SET name TO value`.
+/// The options in a statement's `WITH (...)`, `ENCODE x (...)`, `SET (...)` and
+/// `SET name TO value`.
 fn options_of(statement: &[Lexeme]) -> Vec<(String, &[Lexeme])> {
     let mut found = Vec::new();
     let mut depth = 0usize;
@@ -135,7 +138,8 @@ fn from_noun(statement: &[Lexeme]) -> Option<&[Lexeme]> {
     Some(&rest[rest.iter().position(|lexeme| !lexeme.is_any(&modifiers))?..])
 }
 
-/// The options of a model call as they may be shown; `None`: the text is no JSON object. `is_argument`: it is known to be such options.
+/// The options of a model call as they may be shown; `None`: the text is no JSON object.
+/// `is_argument`: it is known to be such options.
 fn model_options(text: &str, is_argument: bool) -> Option<Cow<'_, str>> {
     let bytes =
         json::build::parse(text).ok().filter(|bytes| Json(bytes).kind() == JsonKind::Object)?;
@@ -261,7 +265,8 @@ impl<'a> Redaction<'a> {
         for (name, value) in &given {
             let is_reference = matches!(value, [word, name] if word.is("secret") && matches!(name.token, Token::Word(_)));
             let is_default = matches!(value, [word] if word.is("default"));
-            // A table's `connector` may be misspelt or forgotten. Storage parameters are numbers or booleans.
+            // A table's `connector` may be misspelt or forgotten. Storage parameters are numbers or
+            // booleans.
             let is_text =
                 |text: &str| text.parse::<f64>().is_err() && text.parse::<bool>().is_err();
             let may_be_secret = has_connector
@@ -306,7 +311,8 @@ impl<'a> Redaction<'a> {
         }
     }
 
-    /// The options of a model call: in a call, in a constant that a function passes on, and in the body of a new function.
+    /// The options of a model call: in a call, in a constant that a function passes on, and in the
+    /// body of a new function.
     fn model_calls(&mut self, statement: &[Lexeme], has_bodies: bool) {
         let is_function =
             has_bodies && from_noun(statement).is_some_and(|object| object[0].is("function"));
@@ -405,7 +411,8 @@ pub fn without_secrets(text: &str) -> Cow<'_, str> {
     }
 }
 
-/// Whether a text that does not parse may hold credentials: it is anything but queries and DML without model calls.
+/// Whether a text that does not parse may hold credentials: it is anything but queries and DML
+/// without model calls.
 fn may_hold_credentials(text: &str) -> bool {
     let mut words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
     let marks = [
@@ -431,7 +438,8 @@ fn may_hold_credentials(text: &str) -> bool {
         || words.any(|word| marks.iter().any(|mark| word.eq_ignore_ascii_case(mark)))
 }
 
-/// Where a credential could begin in a text without a known structure: at its first string or comment, or behind its first `=` or the like.
+/// Where a credential could begin in a text without a known structure: at its first string or
+/// comment, or behind its first `=` or the like.
 fn first_value(text: &str) -> Option<usize> {
     let (redaction, lexemes) = Redaction::of(text);
     let mut is_secret = false;
@@ -464,7 +472,8 @@ pub fn unparsed_without_secrets(text: &str) -> Cow<'_, str> {
         .map_or(Cow::Borrowed(text), |at| Cow::Owned(format!("{}{REDACTED}", &text[..at])))
 }
 
-/// A text that has not been bound, as other sessions may see it: up to its first value, since a misspelt name could hide a credential.
+/// A text that has not been bound, as other sessions may see it: up to its first value, since a
+/// misspelt name could hide a credential.
 pub fn unbound_without_secrets(text: &str) -> Cow<'_, str> {
     let text = beginning(text);
     let lower = text.to_ascii_lowercase();
@@ -479,7 +488,8 @@ pub fn unbound_without_secrets(text: &str) -> Cow<'_, str> {
     end.map_or(Cow::Borrowed(text), |end| Cow::Owned(format!("{}{REDACTED}", &text[..end])))
 }
 
-/// Whether a syntax error must not quote the text from this byte on: it is in a statement that takes credentials, behind its first value.
+/// Whether a syntax error must not quote the text from this byte on: it is in a statement that
+/// takes credentials, behind its first value.
 pub(crate) fn may_be_credential(text: &str, at: usize) -> bool {
     let before = &text[..at];
     let start = before
@@ -506,7 +516,8 @@ pub(crate) fn may_be_credential(text: &str, at: usize) -> bool {
     takes_credentials && first_value(statement).is_some_and(|value| start + value <= at)
 }
 
-/// The text that is stored of a statement. Its query is stored as written, since it is planned again: [`redacted_definition`] is for display.
+/// The text that is stored of a statement. Its query is stored as written, since it is planned
+/// again: [`redacted_definition`] is for display.
 pub(crate) fn definition(kind: RelationKind, text: &str) -> String {
     if !matches!(kind, RelationKind::Source | RelationKind::Table | RelationKind::Sink) {
         return text.to_owned();
@@ -516,12 +527,14 @@ pub(crate) fn definition(kind: RelationKind, text: &str) -> String {
     redaction.finish().into_owned()
 }
 
-/// A relation's definition as it may be shown. An earlier release may have stored it with credentials.
+/// A relation's definition as it may be shown. An earlier release may have stored it with
+/// credentials.
 pub fn redacted_definition(relation: &Relation) -> String {
     redacted_with(&relation.definition, true).into_owned()
 }
 
-/// The catalog as system tables may show it: without credentials in definitions, queries, functions and options.
+/// The catalog as system tables may show it: without credentials in definitions, queries, functions
+/// and options.
 pub fn redacted_catalog(catalog: &Catalog) -> Catalog {
     let mut shown = catalog.clone();
     let may_have_credentials = |relation: &Relation| {
@@ -590,7 +603,8 @@ pub fn redacted_catalog(catalog: &Catalog) -> Catalog {
     shown
 }
 
-/// A plan as EXPLAIN may show it. A model call has the options of its connection, so only the model is left of them.
+/// A plan as EXPLAIN may show it. A model call has the options of its connection, so only the model
+/// is left of them.
 pub(crate) fn redacted_plan(plan: &LogicalPlan) -> Option<LogicalPlan> {
     let redact = |mut part: Expr| {
         let model = as_call(&part).map(|_| {
@@ -609,7 +623,8 @@ pub(crate) fn redacted_plan(plan: &LogicalPlan) -> Option<LogicalPlan> {
         .map(|plan| plan.data)
 }
 
-/// The connection that a definition names, and the options that it gives itself. The relation's other options are the connection's.
+/// The connection that a definition names, and the options that it gives itself. The relation's
+/// other options are the connection's.
 pub fn connection_of(definition: &str) -> Option<(String, BTreeSet<String>)> {
     if !definition.to_lowercase().contains("connection") {
         return None;
@@ -685,7 +700,8 @@ mod tests {
             "CREATE SINK k FROM t WITH (\n--password = 'hush',\nhost = 'h')",
             "CREATE SECRET IF NOT EXISTS s WITH (backend = 'meta') AS 'hush'",
             "SELECT Openai_Embedding(jsonb_build_object('model', 'm', 'api_key', 'hush'), 'a')",
-            "CREATE FUNCTION f(t text) RETURNS vector LANGUAGE sql AS $$ SELECT openai_embedding('{\"api_key\": \"hush\"}', t) $$",
+            "CREATE FUNCTION f(t text) RETURNS vector LANGUAGE sql AS $$ SELECT \
+             openai_embedding('{\"api_key\": \"hush\"}', t) $$",
         ] {
             assert!(!without_secrets(text).contains("hush"), "{}", without_secrets(text));
         }
@@ -712,7 +728,8 @@ mod tests {
 
     #[test]
     fn a_stored_query_is_as_written() {
-        let text = "CREATE SINK k AS SELECT openai_embedding('{\"api_key\": \"a\"}', b) FROM t WHERE is_secret = false WITH (password = '%')";
+        let text = "CREATE SINK k AS SELECT openai_embedding('{\"api_key\": \"a\"}', b) FROM t \
+                    WHERE is_secret = false WITH (password = '%')";
         assert_eq!(
             definition(RelationKind::Sink, &text.replace('%', "hush")),
             text.replace('%', REDACTED)

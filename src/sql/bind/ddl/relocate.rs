@@ -1,4 +1,5 @@
-//! SET SCHEMA and ALTER SCHEMA ... RENAME. Queries know their inputs by ID. The expressions of columns and constraints are rewritten.
+//! SET SCHEMA and ALTER SCHEMA ... RENAME. Queries know their inputs by ID. The expressions of
+//! columns and constraints are rewritten.
 
 use super::current_names::{bytes_of, edited, idents};
 use super::{deploy, functions, qualify, rename, schemas, user_types};
@@ -173,7 +174,8 @@ impl Relocation<'_> {
             .with_hint("Drop that first, and create it again."))
     }
 
-    /// Makes an expression of a relation name the same functions, types and sequences after the move.
+    /// Makes an expression of a relation name the same functions, types and sequences after the
+    /// move.
     fn rewrite(&self, text: &mut String, of: &Relation) {
         let full = qualify::qualified(text, self.before, Some(of), &[]);
         let name = |token: &Token| {

@@ -1,4 +1,5 @@
-//! ALTER ... RENAME TO. Dependents refer to the relation by ID. Those without bound inputs get their stored SQL rewritten.
+//! ALTER ... RENAME TO. Dependents refer to the relation by ID. Those without bound inputs get
+//! their stored SQL rewritten.
 
 use super::sequences;
 use crate::bind::Binder;
@@ -291,7 +292,8 @@ struct NameOccurrence {
 enum OldAlias {
     None,
     Behind,
-    /// Behind the parenthesis that ends this many open ones, or the next pair: `TUMBLE(name, ..)`, `name FOR SYSTEM_TIME AS OF PROCTIME()`.
+    /// Behind the parenthesis that ends this many open ones, or the next pair: `TUMBLE(name, ..)`,
+    /// `name FOR SYSTEM_TIME AS OF PROCTIME()`.
     BehindParenthesis(usize),
 }
 
@@ -435,14 +437,16 @@ mod tests {
 
     #[test]
     fn texts_follow_the_name() {
-        let view = "SELECT orders.id, o.v FROM orders JOIN public.\"orders\" AS o ON o.id = orders.id WHERE note = 'orders'";
+        let view = "SELECT orders.id, o.v FROM orders JOIN public.\"orders\" AS o ON o.id = \
+                    orders.id WHERE note = 'orders'";
         let parsed = parse(view).unwrap();
         let StatementTree::Sql(tree) = &parsed[0].tree else { panic!("a query") };
         let mut found = NameFinder { schema: "public", name: "orders", places: Vec::new() };
         assert!(walk(tree, &mut found).is_continue());
         assert_eq!(
             replaced(view, &parsed[0].positions, found.places, "b c"),
-            "SELECT orders.id, o.v FROM \"b c\" AS orders JOIN public.\"b c\" AS o ON o.id = orders.id WHERE note = 'orders'"
+            "SELECT orders.id, o.v FROM \"b c\" AS orders JOIN public.\"b c\" AS o ON o.id = \
+             orders.id WHERE note = 'orders'"
         );
         assert_eq!(
             with_own_name("CREATE TABLE  t (t INT)", "u").unwrap(),

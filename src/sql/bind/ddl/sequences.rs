@@ -211,7 +211,8 @@ pub(crate) fn of_columns(
     Ok(sequences)
 }
 
-/// The sequence of one column, which gets its default; `others`: those that the statement creates too.
+/// The sequence of one column, which gets its default; `others`: those that the statement creates
+/// too.
 pub(super) fn of_column(
     binder: &Binder<'_>,
     table: &mut Relation,
@@ -250,7 +251,8 @@ pub(super) fn of_column(
     Ok(Relation { definition, sequence: Some(sequence), owner: table.owner.clone(), ..relation })
 }
 
-/// `table_column_seq` (or another word), shortened as Postgres does, with a number if that is taken.
+/// `table_column_seq` (or another word), shortened as Postgres does, with a number if that is
+/// taken.
 pub(crate) fn free_name(
     table: &str,
     column: &str,
@@ -285,7 +287,8 @@ fn quoted(name: &str) -> String {
     if is_plain { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
 }
 
-/// Rows are numbered after their other defaults are computed, so `currval` there would give the number of an earlier statement.
+/// Rows are numbered after their other defaults are computed, so `currval` there would give the
+/// number of an earlier statement.
 pub(super) fn check_defaults(binder: &Binder<'_>, columns: &[ColumnDef]) -> Result<()> {
     let defaults = || columns.iter().filter_map(|column| column.default.as_deref());
     for sequence in columns.iter().filter_map(|column| of_default(binder, column).ok().flatten()) {

@@ -29,7 +29,8 @@ pub(super) fn sink_planned(
         (_, Some(_)) => TABLE_SINK.to_owned(),
         (Some(connector), None) if connector != TABLE_SINK => connector,
         (_, None) => {
-            let hint = "Add WITH (connector = 'kafka' | 'file' | 'http' | 'blackhole', ...), or INTO table.";
+            let hint = "Add WITH (connector = 'kafka' | 'file' | 'http' | 'blackhole', ...), or \
+                        INTO table.";
             return Err(invalid("a sink needs a connector").with_hint(hint));
         }
     };
@@ -109,7 +110,8 @@ fn apply_type(spec: &mut ConnectorSpec) -> Result<()> {
     Ok(())
 }
 
-/// Matches the columns of the query with those of the table, as INSERT does, and gives them their names.
+/// Matches the columns of the query with those of the table, as INSERT does, and gives them their
+/// names.
 fn into_table(
     binder: &Binder<'_>,
     name: &ObjectName,

@@ -1,4 +1,5 @@
-//! CREATE TEMPORARY TABLE and VIEW. A session's temporary schema is created on first use and dropped when the session ends.
+//! CREATE TEMPORARY TABLE and VIEW. A session's temporary schema is created on first use and
+//! dropped when the session ends.
 
 use crate::bind::Binder;
 use crate::parse::{CreateTree, CreateViewTree};

@@ -1,4 +1,5 @@
-//! WATERMARK, its options and `retention_seconds` in CREATE SOURCE and CREATE TABLE, and REPLAY LATE ROWS.
+//! WATERMARK, its options and `retention_seconds` in CREATE SOURCE and CREATE TABLE, and REPLAY
+//! LATE ROWS.
 
 use crate::bind::expr::constant;
 use crate::bind::names::quoted;
@@ -56,7 +57,10 @@ pub(super) fn bind_time(
     if let Some((column, expr)) = &tree.watermark {
         if !relation.append_only {
             return Err(Error::unsupported("WATERMARK needs a source or an APPEND ONLY table")
-                .with_hint("Write APPEND ONLY after the columns. An update or a delete could reopen a closed window.")
+                .with_hint(
+                    "Write APPEND ONLY after the columns. An update or a delete could reopen a \
+                     closed window.",
+                )
                 .with_position(column.position));
         }
         relation.time.watermark = Some(
@@ -66,8 +70,10 @@ pub(super) fn bind_time(
     }
     let Some(seconds) = tree.time_options.get(RETENTION) else { return Ok(()) };
     if relation.kind != RelationKind::Table || !relation.append_only {
-        return Err(Error::unsupported("retention_seconds needs an APPEND ONLY table")
-            .with_hint("To let rows expire from a view, filter it by now(), as in ts > now() - INTERVAL '1 day'."));
+        return Err(Error::unsupported("retention_seconds needs an APPEND ONLY table").with_hint(
+            "To let rows expire from a view, filter it by now(), as in ts > now() - INTERVAL '1 \
+             day'.",
+        ));
     }
     if relation.columns.iter().any(|column| column.name == INGESTED_AT) {
         return Err(Error::user(
@@ -211,8 +217,10 @@ fn set_options<'o>(
         return Err(invalid(format!("{ADVANCE} needs a timestamp column and an idle timeout")));
     }
     if ty.is_integer() && def.max_ahead_micros.is_some() {
-        return Err(invalid(format!("{MAX_AHEAD} needs a timestamp or date column"))
-            .with_hint("Put the watermark on a generated column, such as ts timestamptz AS to_timestamp(seconds)."));
+        return Err(invalid(format!("{MAX_AHEAD} needs a timestamp or date column")).with_hint(
+            "Put the watermark on a generated column, such as ts timestamptz AS \
+             to_timestamp(seconds).",
+        ));
     }
     Ok(())
 }
@@ -275,8 +283,8 @@ pub(super) fn replay_late_rows(
         .map(|column| format!("{} {}", quoted(&column.name), column.type_name()))
         .collect();
     let text = format!(
-        "INSERT INTO {}.{} ({}) SELECT r.* FROM (SELECT \"row\" FROM eddy_catalog.errors WHERE kind IN ('late', 'future') AND job = {job} AND ({}\n)) e, \
-         jsonb_to_record({row}) AS r({})",
+        "INSERT INTO {}.{} ({}) SELECT r.* FROM (SELECT \"row\" FROM eddy_catalog.errors WHERE \
+         kind IN ('late', 'future') AND job = {job} AND ({}\n)) e, jsonb_to_record({row}) AS r({})",
         quoted(&into.schema_name),
         quoted(&into.name),
         names.join(", "),
@@ -288,7 +296,8 @@ pub(super) fn replay_late_rows(
     crate::bind(&parsed, &binder.context, &[])
 }
 
-/// SQL for a recorded row under today's column names. A row has the names of the plan that recorded it.
+/// SQL for a recorded row under today's column names. A row has the names of the plan that recorded
+/// it.
 fn with_current_keys(table: &Relation, row: &str) -> Result<String> {
     let literal = |name: &String| format!("'{}'", name.replace('\'', "''"));
     // Newest first.

@@ -1,4 +1,5 @@
-//! A view or sink keeps the time zone that it was created in, as the option `timezone` in its definition. Without one it is in UTC.
+//! A view or sink keeps the time zone that it was created in, as the option `timezone` in its
+//! definition. Without one it is in UTC.
 
 use crate::bind::Binder;
 use crate::parse::{StatementTree, parse};
@@ -17,7 +18,8 @@ pub(super) fn label(option: &str) -> Result<Option<Arc<str>>> {
 }
 
 impl Binder<'_> {
-    /// The statement's text, with the session's zone as an option if it needs one, and with a further option.
+    /// The statement's text, with the session's zone as an option if it needs one, and with a
+    /// further option.
     pub(super) fn text_with_options(&self, further: Option<(&str, &str)>) -> String {
         let mut text = self.parsed.text.clone();
         let place = match &self.parsed.tree {

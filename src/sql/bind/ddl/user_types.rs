@@ -85,7 +85,8 @@ pub(crate) fn bind_create(
     let mut relation = new_type(binder, name)?;
     Arc::make_mut(column.declared.get_or_insert_default()).name = display_name(&relation);
     relation.columns = vec![ColumnDef { hidden: true, ..column }];
-    // The replacement of a function that a field's domain calls must reach the views that cast to this type.
+    // The replacement of a function that a field's domain calls must reach the views that cast to
+    // this type.
     let is_dependent_type =
         |of: &Arc<Relation>| of.kind == RelationKind::Type && !of.depends_on.is_empty();
     relation.depends_on = binder
@@ -247,7 +248,8 @@ pub(super) fn check_unused(binder: &Binder<'_>, dropped: &[Arc<Relation>]) -> Re
     Ok(())
 }
 
-/// Rejects domains that nothing would enforce. Also rejects a generated column that reads an enum, because its plan would not see labels added later.
+/// Rejects domains that nothing would enforce. Also rejects a generated column that reads an enum,
+/// because its plan would not see labels added later.
 pub(crate) fn check_columns(binder: &Binder<'_>, relation: &Relation) -> Result<()> {
     if relation.columns.iter().any(ColumnDef::has_domain_constraints)
         && relation.spec.as_ref().is_some_and(|spec| !spec.is_pushed())

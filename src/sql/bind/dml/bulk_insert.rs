@@ -46,7 +46,8 @@ pub(crate) fn bind_rows(binder: &Binder<'_>, tree: &BulkInsertTree) -> Result<Bo
     })
 }
 
-/// Falls back to the planner. The suspect row is planned alone first, so that an error does not cost planning all rows.
+/// Falls back to the planner. The suspect row is planned alone first, so that an error does not
+/// cost planning all rows.
 fn planned(binder: &Binder<'_>, tree: &BulkInsertTree, row: usize) -> Result<BoundStatement> {
     let bind = |parsed: &ParsedStatement| {
         Binder::new(parsed, &binder.context, &binder.types, false).bind()

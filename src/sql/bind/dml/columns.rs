@@ -57,8 +57,8 @@ impl Binder<'_> {
         .with_position(self.parsed.positions.of_location(name.span().start)))
     }
 
-    /// A table whose defaults and generated columns name the sequences and functions of its own schema or `public`, whatever the
-    /// writer's search path has before those.
+    /// A table whose defaults and generated columns name the sequences and functions of its own
+    /// schema or `public`, whatever the writer's search path has before those.
     fn with_qualified_defaults(&self, table: Arc<Relation>) -> Arc<Relation> {
         let has_call = |text: &&mut String| text.contains('(');
         let is_plain = |column: &ColumnDef| {
@@ -81,7 +81,8 @@ impl Binder<'_> {
         Arc::new(qualified)
     }
 
-    /// Binds an expression outside a query, over the columns of a schema, as a value of `column` if one is given.
+    /// Binds an expression outside a query, over the columns of a schema, as a value of `column` if
+    /// one is given.
     pub(crate) fn standalone(
         &self,
         expr: &ast::Expr,
@@ -138,7 +139,8 @@ pub(crate) fn default_expr(
     binder.standalone(default, &DFSchema::empty(), Some(column))
 }
 
-/// Checks a DEFAULT, and returns the text to store. A constant local time gets the offset of this session, and not that of each writer.
+/// Checks a DEFAULT, and returns the text to store. A constant local time gets the offset of this
+/// session, and not that of each writer.
 pub(crate) fn default_text(
     binder: &Binder<'_>,
     default: &ast::Expr,
@@ -181,7 +183,8 @@ pub(crate) fn stored_default(binder: &Binder<'_>, column: &ColumnDef) -> Result<
     }
 }
 
-/// The default of an omitted column. A sequence default is recorded in `numbered` at `place`, and filled in once the row count is known.
+/// The default of an omitted column. A sequence default is recorded in `numbered` at `place`, and
+/// filled in once the row count is known.
 pub(crate) fn omitted_column_value(
     binder: &Binder<'_>,
     relation: &Relation,

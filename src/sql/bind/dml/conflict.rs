@@ -114,7 +114,8 @@ fn arbiters(binder: &Binder<'_>, relation: &Relation, on: &OnConflict) -> Result
             if keys.is_empty() {
                 return Err(Error::user(
                     SqlState("42P10"),
-                    "there is no unique or exclusion constraint matching the ON CONFLICT specification",
+                    "there is no unique or exclusion constraint matching the ON CONFLICT \
+                     specification",
                 ));
             }
         }
@@ -195,7 +196,8 @@ impl QueryBinder<'_> {
         )))
     }
 
-    /// The writer cannot run subqueries. An upsert with one becomes an update of the keys that exist and an insert of the others.
+    /// The writer cannot run subqueries. An upsert with one becomes an update of the keys that
+    /// exist and an insert of the others.
     pub(super) fn without_conflict_subqueries(
         &mut self,
         mut change: TableModification,

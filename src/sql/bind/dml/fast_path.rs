@@ -1,4 +1,5 @@
-//! The fast path for DML that reads one key or no table. The query engine would take longer to plan it than to run it.
+//! The fast path for DML that reads one key or no table. The query engine would take longer to plan
+//! it than to run it.
 
 use crate::bind::query::lookup;
 use crate::encode::encode_expr;

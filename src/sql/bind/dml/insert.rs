@@ -64,7 +64,8 @@ fn plain_values(query: &Query) -> Option<&ast::Values> {
     }
 }
 
-/// Takes out a generated column for which all rows say DEFAULT. Without a column list it has a place only if the rows are too wide otherwise.
+/// Takes out a generated column for which all rows say DEFAULT. Without a column list it has a
+/// place only if the rows are too wide otherwise.
 fn without_generated(
     relation: &Relation,
     names: &[ObjectName],

@@ -174,7 +174,8 @@ pub(crate) fn fill_new_columns(
     .finish(binder, &[])
 }
 
-/// The rows of a table, converted for a rewrite. `conversions` has the retyped columns, each with its USING.
+/// The rows of a table, converted for a rewrite. `conversions` has the retyped columns, each with
+/// its USING.
 pub(crate) fn converted_rows(
     binder: &Binder<'_>,
     old: &Relation,

@@ -1,4 +1,5 @@
-//! MERGE: one step joins source and target and chooses each row's WHEN clause; then each clause is a step.
+//! MERGE: one step joins source and target and chooses each row's WHEN clause; then each clause is
+//! a step.
 
 use super::update::refuse_append_only;
 use super::{PendingStep, TableModification};

@@ -1,7 +1,7 @@
 //! INSERT, UPDATE, DELETE and MERGE, as queries that give the changed rows in storage order.
 //!
-//! MERGE, a data-modifying WITH query and a RETURNING list with subqueries or parameters are several steps over one snapshot.
-//! A later step scans the result of an earlier one.
+//! MERGE, a data-modifying WITH query and a RETURNING list with subqueries or parameters are
+//! several steps over one snapshot. A later step scans the result of an earlier one.
 
 pub(super) mod bulk_insert;
 mod columns;
@@ -219,7 +219,8 @@ impl QueryBinder<'_> {
         steps.len() - 1
     }
 
-    /// Adds the steps of a statement. Returns its RETURNING rows, unless it `is_alone` and its one step returns them itself.
+    /// Adds the steps of a statement. Returns its RETURNING rows, unless it `is_alone` and its one
+    /// step returns them itself.
     pub fn modify(&mut self, statement: &Statement, is_alone: bool) -> Result<Option<RowSet>> {
         let ((change, name), list) = match statement {
             Statement::Insert(insert) => (self.insert(insert)?, &insert.returning),

@@ -1,4 +1,5 @@
-//! RETURNING. The writer computes a simple list from each changed row; any other is a query over the step's result.
+//! RETURNING. The writer computes a simple list from each changed row; any other is a query over
+//! the step's result.
 
 use super::TableModification;
 use crate::bind::expr::TypedExpr;
@@ -133,7 +134,8 @@ impl QueryBinder<'_> {
         Ok(scan)
     }
 
-    /// Computes the matching rows in a step of their own, and joins them to the changed rows on the key that those end up with.
+    /// Computes the matching rows in a step of their own, and joins them to the changed rows on the
+    /// key that those end up with.
     fn with_others(
         &mut self,
         change: &mut TableModification,

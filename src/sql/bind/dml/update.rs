@@ -70,8 +70,8 @@ impl QueryBinder<'_> {
         Ok((relation, item))
     }
 
-    /// Enters a level over the target and the other tables. The plan has each matching target row once, its columns first.
-    /// Also returns the names of the others.
+    /// Enters a level over the target and the other tables. The plan has each matching target row
+    /// once, its columns first. Also returns the names of the others.
     fn matching_rows(
         &mut self,
         target: FromItem,

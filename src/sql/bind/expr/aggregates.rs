@@ -1,5 +1,6 @@
-//! Aggregates with PostgreSQL's types, built from few primitive ones. Views maintain `count`, `sum`, `min` and `max` incrementally, so
-//! whatever can be is expressed in those. The same expansion serves groups and window frames.
+//! Aggregates with PostgreSQL's types, built from few primitive ones. Views maintain `count`,
+//! `sum`, `min` and `max` incrementally, so whatever can be is expressed in those. The same
+//! expansion serves groups and window frames.
 
 use super::calls::{CallSyntax, as_fields, fields_of, types_of};
 use super::coercion::folded;
@@ -325,7 +326,8 @@ impl QueryBinder<'_> {
                     input.filter.clone().map(Box::new),
                     input.ignores_nulls.then_some(NullTreatment::IgnoreNulls),
                 );
-                // DataFusion drops a repeated key from the ordering, but not from the aggregate's state.
+                // DataFusion drops a repeated key from the ordering, but not from the aggregate's
+                // state.
                 let is_first = |(at, key): &(usize, &SortExpr)| {
                     input.order[..*at].iter().all(|earlier| earlier.expr != key.expr)
                 };
@@ -429,7 +431,8 @@ impl QueryBinder<'_> {
         }
     }
 
-    /// An aggregate that takes `1.0` and `1.00` as one value. Its result is padded to the `min` or `max` of their scales.
+    /// An aggregate that takes `1.0` and `1.00` as one value. Its result is padded to the `min` or
+    /// `max` of their scales.
     fn over_equal_numbers(
         &mut self,
         name: &str,
@@ -716,7 +719,8 @@ impl QueryBinder<'_> {
             let (has_values, array) = (all[0].expr.clone().is_not_null(), self.array(all)?);
             return Ok(TypedExpr::new(when(has_values, array.expr, None), array.ty));
         }
-        // The engine's functions return one value per group instead of all, which a view would store.
+        // The engine's functions return one value per group instead of all, which a view would
+        // store.
         if is_valid && !ordering::needs_key(&value.ty) {
             return self.primitive(
                 if name == "percentile_cont" { "eddy_interpolated" } else { name },

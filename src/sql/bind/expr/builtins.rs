@@ -1,4 +1,5 @@
-//! Built-in functions that the binder expands or types itself: conditionals, casts written as calls, and what depends on the time zone.
+//! Built-in functions that the binder expands or types itself: conditionals, casts written as
+//! calls, and what depends on the time zone.
 
 use super::coercion::folded;
 use super::json_type;
@@ -102,7 +103,8 @@ impl QueryBinder<'_> {
         }))
     }
 
-    /// Gives untyped arguments a type where the function has no list of overloads, and `char(n)` its padding where that shows.
+    /// Gives untyped arguments a type where the function has no list of overloads, and `char(n)`
+    /// its padding where that shows.
     fn type_arguments(&mut self, name: &str, args: &mut [TypedExpr]) -> Result<()> {
         let types: &[ArgType] = match (name, args.len()) {
             ("round" | "trunc" | "ceil" | "ceiling" | "floor", 1) => &[ArgType::Float8],
@@ -265,7 +267,8 @@ impl QueryBinder<'_> {
         if let Some(to) = clock
             .filter(|_| args.len() <= 1 && args.iter().all(|digits| digits.integer().is_some()))
         {
-            // A view has no transaction, and a node of an earlier release could not evaluate a stored call.
+            // A view has no transaction, and a node of an earlier release could not evaluate a
+            // stored call.
             let has_both = !self.binder.for_view
                 && self.binder.context.catalog.codec
                     >= eddyline_protocol::codec::INCREMENTAL_COMMITS;

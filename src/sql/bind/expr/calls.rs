@@ -210,7 +210,8 @@ fn named_parameters(function: &str) -> Vec<(&'static str, Option<&'static str>)>
     }
 }
 
-/// Whether the result consists of values or elements of the arguments, and so has their declared type.
+/// Whether the result consists of values or elements of the arguments, and so has their declared
+/// type.
 fn returns_its_input(function: &str, args: &[TypedExpr]) -> bool {
     match function {
         "array_append" | "array_prepend" | "array_cat" | "array_remove" | "array_replace"
@@ -340,7 +341,8 @@ impl QueryBinder<'_> {
         }
     }
 
-    /// Binds arguments and puts them in the order of `parameters`, which are names with optional defaults.
+    /// Binds arguments and puts them in the order of `parameters`, which are names with optional
+    /// defaults.
     pub(super) fn arguments(
         &mut self,
         function: &str,
@@ -512,7 +514,8 @@ impl QueryBinder<'_> {
             }
         };
         let mut args = args.into_iter().map(open_null).collect::<Result<Vec<_>>>()?;
-        // DataFusion's own functions take a NUMERIC for bytes. Those that compute or compare get a decimal instead.
+        // DataFusion's own functions take a NUMERIC for bytes. Those that compute or compare get a
+        // decimal instead.
         let name = function.name();
         let compares = name.strip_prefix("array_").is_some_and(|rest| {
             ["distinct", "union", "intersect", "except", "has", "remove", "replace"]

@@ -1,4 +1,5 @@
-//! Type conversion (chapter 10 of PostgreSQL's manual): untyped values, common types, and implicit, assignment and explicit casts.
+//! Type conversion (chapter 10 of PostgreSQL's manual): untyped values, common types, and implicit,
+//! assignment and explicit casts.
 
 use super::containers::{field_values, row_of};
 use super::domains::{checked_fields, in_domain};
@@ -30,7 +31,8 @@ use eddyline_types::value_parse::{has_bounds, parse_column};
 use eddyline_types::{Error, Result, SqlState, SqlType};
 use sqlparser::ast::{self, ArrayElemTypeDef};
 
-/// The catalog's `regproc` columns. They hold names here, and built-in functions have no object identifiers.
+/// The catalog's `regproc` columns. They hold names here, and built-in functions have no object
+/// identifiers.
 const FUNCTION_COLUMNS: [&str; 9] = [
     "oprcode",
     "prsstart",
@@ -71,7 +73,8 @@ pub(super) fn leaf(ty: &DataType) -> &DataType {
     if let DataType::List(element) = ty { leaf(element.data_type()) } else { ty }
 }
 
-/// The type that an untyped value takes next to one of type `other`. It is not rounded to the other's scale.
+/// The type that an untyped value takes next to one of type `other`. It is not rounded to the
+/// other's scale.
 pub(super) fn type_beside(value: &TypedExpr, other: &DataType) -> DataType {
     match (value.text(), other) {
         _ if !value.is_untyped() || value.is_null() => other.clone(),
@@ -255,7 +258,8 @@ impl QueryBinder<'_> {
         self.joint_type(values, common_type)
     }
 
-    /// The type in which values compare. Constants take that of a decimal if they fit it exactly, so that it needs no cast.
+    /// The type in which values compare. Constants take that of a decimal if they fit it exactly,
+    /// so that it needs no cast.
     pub(super) fn comparison_type(
         &self,
         values: &[TypedExpr],
@@ -422,7 +426,8 @@ impl QueryBinder<'_> {
         self.converted(values, if is_real { &DataType::Float32 } else { &to })
     }
 
-    /// The same for CASE and COALESCE. `build` makes the expression that picks a value, which keeps its own padding.
+    /// The same for CASE and COALESCE. `build` makes the expression that picks a value, which keeps
+    /// its own padding.
     pub(super) fn one_of(
         &mut self,
         construct: &str,

@@ -113,7 +113,8 @@ impl QueryBinder<'_> {
             (left.ty.is_decimal() && left.expr.try_as_col().is_some()).then(|| left.clone());
         let mut sides = self.comparable(&op.to_string(), vec![left, right])?;
         let (right, left) = (sides.remove(1), sides.remove(0));
-        // A parameter keeps all its digits, so the column is cast. An implied condition on the bare column gives a key range.
+        // A parameter keeps all its digits, so the column is cast. An implied condition on the bare
+        // column gives a key range.
         let range = column
             .zip(or_equal(op))
             .filter(|_| matches!(without_canonical(&right), Expr::Placeholder(_)))
@@ -183,7 +184,8 @@ impl QueryBinder<'_> {
                 .collect::<Result<_>>()?;
             return Ok(TypedExpr::boolean(combined(Operator::Or, terms)).negated_if(negated));
         }
-        // The items of a list take a common type with the value, and that of `real` and a decimal is `real`.
+        // The items of a list take a common type with the value, and that of `real` and a decimal
+        // is `real`.
         if values.len() > 2
             && values[0].ty == DataType::Float32
             && values.iter().all(|value| value.ty.is_number() || value.is_untyped())

@@ -1,4 +1,5 @@
-//! Casts from text to dates under a `DateStyle` whose order is not MDY. Stored definitions are always read as MDY.
+//! Casts from text to dates under a `DateStyle` whose order is not MDY. Stored definitions are
+//! always read as MDY.
 
 use super::coercion::{folded, leaf};
 use super::value::internal;

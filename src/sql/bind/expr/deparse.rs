@@ -1,4 +1,5 @@
-//! Prints a table's stored expression as `pg_get_expr` does, with its implicit casts. Schema tools compare that text.
+//! Prints a table's stored expression as `pg_get_expr` does, with its implicit casts. Schema tools
+//! compare that text.
 
 use super::calls::types_of;
 use super::operators::{counterpart, symbol};
@@ -24,7 +25,8 @@ use std::collections::BTreeMap;
 /// Each node is bound on its own, so the work is quadratic.
 const MAX_BYTES: usize = 4096;
 
-/// `None` for an expression with a construct that this does not print. The pretty form has only the parentheses that it needs.
+/// `None` for an expression with a construct that this does not print. The pretty form has only the
+/// parentheses that it needs.
 pub fn deparsed(text: &str, catalog: &Catalog, of: &Relation, is_pretty: bool) -> Option<String> {
     let search_path = &stored_names::search_path(&of.schema_name, None);
     let context = BindContext {

@@ -1,5 +1,6 @@
-//! Model calls: `openai_embedding(options, text)` and `openai_chat(options, prompt [, type])`. A view computes each in an operator of its
-//! own. In a query it becomes a parameter, which the session fills before the query runs.
+//! Model calls: `openai_embedding(options, text)` and `openai_chat(options, prompt [, type])`. A
+//! view computes each in an operator of its own. In a query it becomes a parameter, which the
+//! session fills before the query runs.
 
 mod conditions;
 mod subqueries;
@@ -76,7 +77,8 @@ fn with_options(endpoint: ConnectorSpec, options: &Expr) -> Result<ConnectorSpec
 }
 
 impl QueryBinder<'_> {
-    /// Checks the options of a call and completes them with those of their connection. Returns them also as an argument.
+    /// Checks the options of a call and completes them with those of their connection. Returns them
+    /// also as an argument.
     fn model_options(
         &mut self,
         endpoint: ConnectorSpec,

@@ -1,4 +1,5 @@
-//! Enum values are their labels. Equality needs nothing else; whatever depends on their order works on ranks, and puts the labels into the plan.
+//! Enum values are their labels. Equality needs nothing else; whatever depends on their order works
+//! on ranks, and puts the labels into the plan.
 
 use super::containers::{field_values, row_of};
 use super::value::internal;

@@ -52,14 +52,16 @@ fn windowing_error(message: impl Into<String>) -> Error {
     Error::user(SqlState("42P20"), message)
 }
 
-/// The window that a specification extends, and its exclusion, which the parser has appended to that name.
+/// The window that a specification extends, and its exclusion, which the parser has appended to
+/// that name.
 fn base_and_exclusion(spec: &WindowSpec) -> (String, String) {
     let name = spec.window_name.as_ref().map(folded).unwrap_or_default();
     let (base, exclude) = name.split_once(token_rewrites::EXCLUDE).unwrap_or((&name, "others"));
     (base.to_owned(), exclude.to_owned())
 }
 
-/// The ORDER BY of a specification, and the gap of its sessions, which the parser has appended to that.
+/// The ORDER BY of a specification, and the gap of its sessions, which the parser has appended to
+/// that.
 fn order_and_gap(spec: &WindowSpec) -> (&[ast::OrderByExpr], Option<&ast::Expr>) {
     match spec.order_by.split_last() {
         Some((ast::OrderByExpr { expr: ast::Expr::BinaryOp { left, right, .. }, .. }, order))

@@ -1,4 +1,5 @@
-//! Aggregates that a view computes from others with an incremental form: statistics of floats, and the first or last value in an order.
+//! Aggregates that a view computes from others with an incremental form: statistics of floats, and
+//! the first or last value in an order.
 
 use super::aggregates::AggregateInput;
 use super::value::internal;
@@ -40,7 +41,8 @@ impl QueryBinder<'_> {
             && !input.distinct
     }
 
-    /// `first_value` or `last_value` with ORDER BY: the least or greatest of bytes that begin with the order's keys and end with the value.
+    /// `first_value` or `last_value` with ORDER BY: the least or greatest of bytes that begin with
+    /// the order's keys and end with the value.
     pub(super) fn outermost_value(
         &mut self,
         is_last: bool,

@@ -130,7 +130,8 @@ impl QueryBinder<'_> {
         self.interval_with(value, &fields.join(" "), precision)
     }
 
-    /// Casts to an interval with a qualifier such as `DAY TO HOUR`, which gives bare numbers their unit and drops smaller fields.
+    /// Casts to an interval with a qualifier such as `DAY TO HOUR`, which gives bare numbers their
+    /// unit and drops smaller fields.
     pub(super) fn interval_with(
         &mut self,
         mut value: TypedExpr,

@@ -1,4 +1,5 @@
-//! Expressions: each AST node becomes a [`TypedExpr`] value, with every cast that PostgreSQL would add written out.
+//! Expressions: each AST node becomes a [`TypedExpr`] value, with every cast that PostgreSQL would
+//! add written out.
 
 mod aggregates;
 mod builtins;

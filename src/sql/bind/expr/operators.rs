@@ -243,7 +243,8 @@ impl QueryBinder<'_> {
             ends.extend([start, end]);
         }
         let ends = self.unify("OVERLAPS", ends)?;
-        // A period with one NULL end starts at the other one, and certainly overlaps if that lies inside the other period.
+        // A period with one NULL end starts at the other one, and certainly overlaps if that lies
+        // inside the other period.
         let mut is_inside = super::null(&DataType::Boolean)?;
         for (own, other) in [(&ends[..2], &ends[2..]), (&ends[2..], &ends[..2])] {
             let (start, low) =

@@ -1,7 +1,7 @@
 //! Calls of functions in other languages.
 //!
-//! A table function returns an array, whose elements become rows. An aggregate takes the array of its group's rows, unless a view can keep
-//! its state.
+//! A table function returns an array, whose elements become rows. An aggregate takes the array of
+//! its group's rows, unless a view can keep its state.
 
 use super::calls::CallSyntax;
 use super::containers::row_of;

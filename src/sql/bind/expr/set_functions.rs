@@ -1,4 +1,5 @@
-//! Set-returning functions. Each is a function that returns an array, whose elements a plan node then expands.
+//! Set-returning functions. Each is a function that returns an array, whose elements a plan node
+//! then expands.
 
 use super::TypedExpr;
 use crate::bind::query::QueryBinder;

@@ -1,11 +1,13 @@
-//! The conditions under which CASE, COALESCE, AND and OR evaluate a part of an expression, for calls that are computed ahead of it.
+//! The conditions under which CASE, COALESCE, AND and OR evaluate a part of an expression, for
+//! calls that are computed ahead of it.
 
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::error::Result;
 use datafusion::logical_expr::{BinaryExpr, Case, Expr, Operator, lit};
 use eddyline_expr::walk::WalkTree;
 
-/// Gives the replacement for a call. It is evaluated only if the conditions are true, in their order.
+/// Gives the replacement for a call. It is evaluated only if the conditions are true, in their
+/// order.
 pub(crate) type CallReplacer<'a> = dyn FnMut(Expr, &[Expr]) -> Result<Expr> + 'a;
 
 /// True if all conditions are. None is evaluated unless those before it are true.
@@ -23,7 +25,8 @@ pub(crate) struct ConditionalRewrite<'a, 'r> {
 }
 
 impl ConditionalRewrite<'_, '_> {
-    /// The expression is itself evaluated under some conditions. New conditions have their own targets replaced.
+    /// The expression is itself evaluated under some conditions. New conditions have their own
+    /// targets replaced.
     pub fn apply(&mut self, expr: Expr, conditions: &[Expr]) -> Result<Expr> {
         if !expr.has(self.is_target) {
             return Ok(expr);

@@ -1,4 +1,5 @@
-//! Calls of the user's SQL functions. The body is bound in place, as a subquery that sees the arguments and nothing else of its caller.
+//! Calls of the user's SQL functions. The body is bound in place, as a subquery that sees the
+//! arguments and nothing else of its caller.
 
 use super::{TypedExpr, when};
 use crate::bind::ddl::functions::body_of;

@@ -78,14 +78,16 @@ impl QueryBinder<'_> {
             return Ok(value);
         }
         let (value, plan) = (only_column(&rows)?, rows.into_plan()?);
-        // DataFusion would take it for NOT NULL, although it is NULL without a row. A column can also become so by constant folding.
+        // DataFusion would take it for NOT NULL, although it is NULL without a row. A column can
+        // also become so by constant folding.
         let looks_not_null = !(plan.schema().field(0).is_nullable() && self.binder.for_view)
             && !plans::is_ungrouped_aggregate(&plan);
         let expr = Expr::ScalarSubquery(self.subquery(plan));
         Ok(TypedExpr { expr: if looks_not_null { opaque(expr) } else { expr }, ..value })
     }
 
-    /// The other side of a row comparison or multiple assignment, where a subquery may have several columns.
+    /// The other side of a row comparison or multiple assignment, where a subquery may have several
+    /// columns.
     pub fn row_operand(&mut self, expr: &Sql) -> Result<TypedExpr> {
         let query = match expr {
             Sql::Subquery(query) => query,
@@ -150,7 +152,8 @@ impl QueryBinder<'_> {
                 quantifier,
             ))));
         }
-        // EXISTS of a row that decides. The opaque call tells decorrelation that an unknown comparison makes the result NULL.
+        // EXISTS of a row that decides. The opaque call tells decorrelation that an unknown
+        // comparison makes the result NULL.
         let right = if width.is_some() { self.row(rows.items())? } else { only_column(&rows)? };
         let decides = if all && symbol == "<>" {
             self.operator("=", left, right)?

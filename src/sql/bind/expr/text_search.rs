@@ -1,4 +1,5 @@
-//! Calls of text search functions, which take a configuration from their first argument or from the session.
+//! Calls of text search functions, which take a configuration from their first argument or from the
+//! session.
 
 use super::TypedExpr;
 use super::coercion::folded;
@@ -14,7 +15,8 @@ fn is_query(value: &TypedExpr) -> bool {
 }
 
 impl QueryBinder<'_> {
-    /// A cast to `regconfig`. A constant gets one spelling, so that a query's expression equals that of an index.
+    /// A cast to `regconfig`. A constant gets one spelling, so that a query's expression equals
+    /// that of an index.
     pub(super) fn text_search_config(&mut self, name: TypedExpr) -> Result<TypedExpr> {
         let name = self.convert(name, &DataType::Utf8)?;
         self.registered("eddy_ts_config", vec![name]).and_then(folded)

@@ -17,7 +17,8 @@ use sqlparser::ast::{OrderByExpr, OrderByOptions};
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// Operators and calls in one expression. Constructs that repeat an operand double it at each level of nesting.
+/// Operators and calls in one expression. Constructs that repeat an operand double it at each level
+/// of nesting.
 const MAX_NODES: usize = 200_000;
 
 #[derive(Clone)]
@@ -44,7 +45,8 @@ pub(crate) enum TypeDetail {
     Row(Rc<[TypedExpr]>),
     /// An enum or a composite value, or an array of them.
     Declared(Arc<DeclaredType>),
-    /// A type that computes like the default one of its storage, such as `varchar(n)`, or an array of it.
+    /// A type that computes like the default one of its storage, such as `varchar(n)`, or an array
+    /// of it.
     Scalar(SqlType),
 }
 

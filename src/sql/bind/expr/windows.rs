@@ -195,7 +195,8 @@ impl QueryBinder<'_> {
         Ok((kind, equality_key(bound)))
     }
 
-    /// Computes the window calls of the innermost query, with one plan node for each partition and order.
+    /// Computes the window calls of the innermost query, with one plan node for each partition and
+    /// order.
     pub fn apply_windows(
         &mut self,
         mut plan: LogicalPlan,

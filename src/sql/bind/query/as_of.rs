@@ -1,6 +1,8 @@
-//! ASOF JOIN: each left row with the closest right row that satisfies the whole condition. The first inequality between the sides says what is close.
+//! ASOF JOIN: each left row with the closest right row that satisfies the whole condition. The
+//! first inequality between the sides says what is close.
 //!
-//! With equalities and that one inequality, it is a window function over the union of the sides, which sorts once and has an incremental operator.
+//! With equalities and that one inequality, it is a window function over the union of the sides,
+//! which sorts once and has an incremental operator.
 //! Any further condition over both sides makes it a join of which the first row is kept.
 
 use super::{QueryBinder, plans};
@@ -139,8 +141,14 @@ impl QueryBinder<'_> {
         let mut parts =
             AsOfCondition::of(on.clone().unwrap_or(lit(true)), left.schema(), right.schema());
         let Some((own, op, other)) = parts.order.take() else {
-            return Err(Error::user(SqlState::SYNTAX_ERROR, "ASOF JOIN needs an inequality between its sides")
-                .with_hint("Write ON l.key = r.key AND l.ts >= r.ts for the latest right row at or before each left row."));
+            return Err(Error::user(
+                SqlState::SYNTAX_ERROR,
+                "ASOF JOIN needs an inequality between its sides",
+            )
+            .with_hint(
+                "Write ON l.key = r.key AND l.ts >= r.ts for the latest right row at or before \
+                 each left row.",
+            ));
         };
         let right = self.with_table_key(&right).unwrap_or(right);
         let key: Vec<Column> = self
@@ -180,7 +188,8 @@ impl QueryBinder<'_> {
         self.latest_match([left, right], kind, pairs, op, &ties)
     }
 
-    /// `pairs` are what each side puts into the columns that both share: whether it is the left one, the time, and the keys.
+    /// `pairs` are what each side puts into the columns that both share: whether it is the left
+    /// one, the time, and the keys.
     fn latest_match(
         &mut self,
         [left, right]: [LogicalPlan; 2],
@@ -240,7 +249,8 @@ impl QueryBinder<'_> {
             plans::window(rows, calls)?,
             conjunction([value(0)].into_iter().chain(is_matched)),
         )?;
-        // The shared time stands in for the left one, because only it has the watermark of both sides.
+        // The shared time stands in for the left one, because only it has the watermark of both
+        // sides.
         let own =
             (shared..first_right).map(|at| value(if pairs[at].0 == pairs[1].0 { 1 } else { at }));
         let values = own
@@ -249,7 +259,8 @@ impl QueryBinder<'_> {
         plans::project(rows, values.map(|(value, column)| named(value, column)).collect())
     }
 
-    /// Finds the first match of each distinct set of the left values that the condition reads, and joins it back.
+    /// Finds the first match of each distinct set of the left values that the condition reads, and
+    /// joins it back.
     fn first_match(
         &mut self,
         left: LogicalPlan,

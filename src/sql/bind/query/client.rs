@@ -16,7 +16,8 @@ pub(crate) fn bind_query(binder: &Binder<'_>, query: &Query) -> Result<SelectQue
     Ok(bound)
 }
 
-/// Types `array_agg(a.attname)` as `name[]`, which Node.js clients decode differently from `text[]`.
+/// Types `array_agg(a.attname)` as `name[]`, which Node.js clients decode differently from
+/// `text[]`.
 fn with_names(query: &Query, output: &SchemaRef) -> SchemaRef {
     let SetExpr::Select(select) = query.body.as_ref() else { return output.clone() };
     let of_names = |item: &SelectItem| {

@@ -1,4 +1,5 @@
-//! WITH and WITH RECURSIVE. A common table expression is bound once, and its plan is copied to each reference.
+//! WITH and WITH RECURSIVE. A common table expression is bound once, and its plan is copied to each
+//! reference.
 
 use super::from::renamed;
 use super::scope::ScopeColumn;
@@ -74,7 +75,8 @@ fn by_dependency(items: &[ast::Cte]) -> Vec<(&ast::Cte, bool)> {
     sorted
 }
 
-/// The batch engine fails if the terms' fields differ in metadata, or if one is nullable in the physical plan only.
+/// The batch engine fails if the terms' fields differ in metadata, or if one is nullable in the
+/// physical plan only.
 fn with_plain_fields(term: Arc<LogicalPlan>) -> Result<Arc<LogicalPlan>> {
     let is_plain = |field: &Field| field.is_nullable() && field.metadata().is_empty();
     let columns = plans::columns(&term).into_iter().zip(term.schema().fields());
@@ -230,7 +232,8 @@ impl QueryBinder<'_> {
         let first = self.traversed(first, traversal, None)?;
         let right = &super::traversal::carrying(right, &name, &first.columns[width..])?;
         let work_name = self.fresh(&name).name;
-        // Exact numbers have a precision here that PostgreSQL's lack. It is widened until it holds what the recursive term returns.
+        // Exact numbers have a precision here that PostgreSQL's lack. It is widened until it holds
+        // what the recursive term returns.
         let mut types: Vec<DataType> =
             first.columns.iter().map(|column| column.ty.clone()).collect();
         let (term, references) = loop {

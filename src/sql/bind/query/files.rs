@@ -96,9 +96,10 @@ impl QueryBinder<'_> {
             if spec.has_snapshots()
                 && !["path", "snapshot_id", "metadata_table"].contains(&name.as_str())
             {
-                return Err(
-                    usage().with_hint("Its options are snapshot_id, as_of and metadata_table. For a REST catalog, use CREATE SOURCE.")
-                );
+                return Err(usage().with_hint(
+                    "Its options are snapshot_id, as_of and metadata_table. For a REST catalog, \
+                     use CREATE SOURCE.",
+                ));
             }
             let value = constant(&self.detached(value, "functions in FROM")?.expr)?
                 .and_then(|value| value.cast_to(&DataType::Utf8).ok());

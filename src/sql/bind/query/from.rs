@@ -108,7 +108,8 @@ impl FromItem {
 }
 
 impl QueryBinder<'_> {
-    /// `lateral` counts the innermost levels that hold the preceding items. Only functions and LATERAL subqueries see those.
+    /// `lateral` counts the innermost levels that hold the preceding items. Only functions and
+    /// LATERAL subqueries see those.
     pub fn table_factor(&mut self, factor: &TableFactor, lateral: usize) -> Result<FromItem> {
         let mut item = self.unfenced_table_factor(factor, lateral)?;
         if self.inference.has_side_effects && !self.binder.for_view {
@@ -410,8 +411,9 @@ impl QueryBinder<'_> {
         let path = stored_names::search_path(&view.schema_name, options.search_path.as_deref());
         let mut context = outer.context;
         context.search_path = &path;
-        // A superuser's own query shows nothing to the owner, whose privileges therefore do not limit it.
-        // Nor do they limit a restore: pg_dump creates views, and materialized views WITH NO DATA, before it grants.
+        // A superuser's own query shows nothing to the owner, whose privileges therefore do not
+        // limit it. Nor do they limit a restore: pg_dump creates views, and materialized views WITH
+        // NO DATA, before it grants.
         let is_restore = matches!(&outer.parsed.tree, StatementTree::CreateView(tree) if !tree.materialized || tree.has_no_data);
         let is_unrestricted =
             (!outer.for_view || is_restore) && context.catalog.is_superuser(outer.invoker);
@@ -470,7 +472,8 @@ impl QueryBinder<'_> {
             return self.at_processing_time(plan, name);
         }
         if self.binder.for_view {
-            let hint = "Put it in the query that reads the view. For a temporal join, write FOR SYSTEM_TIME AS OF PROCTIME().";
+            let hint = "Put it in the query that reads the view. For a temporal join, write FOR \
+                        SYSTEM_TIME AS OF PROCTIME().";
             return Err(unsupported("FOR SYSTEM_TIME in a view or sink").with_hint(hint));
         }
         let moment = self.moment(written)?;
@@ -535,7 +538,8 @@ impl QueryBinder<'_> {
         Err(Error::user(
             SqlState::WRONG_OBJECT_TYPE,
             format!(
-                "a temporal join looks rows up in a table or materialized view, and \"{name}\" is neither"
+                "a temporal join looks rows up in a table or materialized view, and \"{name}\" is \
+                 neither"
             ),
         ))
     }

@@ -44,7 +44,8 @@ fn product(left: &[KeySet], right: &[KeySet]) -> Result<Vec<KeySet>> {
     Ok(left.iter().flat_map(|left| right.iter().map(move |right| left | right)).collect())
 }
 
-/// Replaces group keys by their columns. A constant key stands for whole items only: `round(x, 1)` keeps its literal.
+/// Replaces group keys by their columns. A constant key stands for whole items only: `round(x, 1)`
+/// keeps its literal.
 fn over_keys(expr: Expr, keys: &[TypedExpr], columns: &[Column]) -> Result<Expr> {
     let mut is_root = true;
     let replaced = expr.transform_down(|part| {
@@ -110,7 +111,8 @@ impl QueryBinder<'_> {
             ),
             (
                 sets.len() > 1 && level.ranks_column,
-                "a column as the direct argument of a hypothetical-set aggregate with grouping sets",
+                "a column as the direct argument of a hypothetical-set aggregate with grouping \
+                 sets",
             ),
         ])?;
         Ok((aggregates || has_having || !items.is_empty()).then_some(GroupClause { keys, sets }))
@@ -175,7 +177,8 @@ impl QueryBinder<'_> {
         }
     }
 
-    /// Aggregates the innermost query and rewrites the expressions that are evaluated `later` over the result.
+    /// Aggregates the innermost query and rewrites the expressions that are evaluated `later` over
+    /// the result.
     pub(super) fn aggregate(
         &mut self,
         plan: LogicalPlan,
@@ -260,7 +263,8 @@ impl QueryBinder<'_> {
             output::shown(&column.name)
         );
         let message = format!(
-            "column \"{name}\" must appear in the GROUP BY clause or be used in an aggregate function"
+            "column \"{name}\" must appear in the GROUP BY clause or be used in an aggregate \
+             function"
         );
         let error = Error::user(SqlState::GROUPING_ERROR, message);
         Err(

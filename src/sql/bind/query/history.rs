@@ -29,7 +29,8 @@ impl QueryBinder<'_> {
                 }
             };
         if !self.binder.for_view {
-            let hint = "History is recorded from the moment that a view asks for it: CREATE MATERIALIZED VIEW h AS SELECT * FROM history(...).";
+            let hint = "History is recorded from the moment that a view asks for it: CREATE \
+                        MATERIALIZED VIEW h AS SELECT * FROM history(...).";
             return Err(
                 unsupported("history() outside a materialized view or sink").with_hint(hint)
             );

@@ -33,7 +33,8 @@ fn join_kind(operator: &JoinOperator) -> Result<(JoinType, &JoinConstraint)> {
     })
 }
 
-/// A lateral item that reads no table, computed directly on the rows of `left`; `None`: it needs a join.
+/// A lateral item that reads no table, computed directly on the rows of `left`; `None`: it needs a
+/// join.
 fn applied(
     item: &LogicalPlan,
     left: &LogicalPlan,
@@ -86,7 +87,8 @@ fn using_column<'s>(scope: &'s NameScope, name: &str, side: &str) -> Result<&'s 
         .ok_or_else(|| Error::user(SqlState::UNDEFINED_COLUMN, message()))
 }
 
-/// A sorted subquery keeps its order through LEFT and lateral joins, and each of its rows that of a lateral item.
+/// A sorted subquery keeps its order through LEFT and lateral joins, and each of its rows that of a
+/// lateral item.
 fn joined_order(left: RowOrder, right: RowOrder, kind: JoinType, is_lateral: bool) -> RowOrder {
     match (left.source, right.source) {
         (OrderSource::None, OrderSource::None) => left,
@@ -286,7 +288,8 @@ impl QueryBinder<'_> {
         Ok((plan, true))
     }
 
-    /// Merges the named columns in `scope`. Returns the condition, and the merged columns that must be computed.
+    /// Merges the named columns in `scope`. Returns the condition, and the merged columns that must
+    /// be computed.
     fn using(
         &mut self,
         mut names: Vec<String>,

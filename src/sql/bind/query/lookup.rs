@@ -11,7 +11,8 @@ use eddyline_protocol::{Catalog, Relation};
 use eddyline_types::ObjectId;
 use std::collections::BTreeMap;
 
-/// The query as a key read, if its plan is nothing but columns of one table or view, equality on a prefix of the key, and LIMIT.
+/// The query as a key read, if its plan is nothing but columns of one table or view, equality on a
+/// prefix of the key, and LIMIT.
 pub(crate) fn recognise(plan: &LogicalPlan, catalog: &Catalog) -> Option<KeyLookup> {
     let (plan, limit) = match plan {
         LogicalPlan::Limit(l) => {
@@ -43,11 +44,13 @@ fn by_key(
     let table = catalog.rows_table(relation).filter(|table| table.has_canonical_numbers())?;
     let key: Vec<LookupValue> =
         table.key_columns().iter().map_while(|column| equal.get(column).cloned()).collect();
-    // A condition that is left over, or a prefix that does not name its vnode, is for the query engine.
+    // A condition that is left over, or a prefix that does not name its vnode, is for the query
+    // engine.
     if key.len() != equal.len() || key.is_empty() || key.len() < table.distribution {
         return None;
     }
-    // Multiplicities are stored apart from the columns: the query engine knows how to read them. An index may lack new columns.
+    // Multiplicities are stored apart from the columns: the query engine knows how to read them. An
+    // index may lack new columns.
     if table.schema.fields().len() != relation.columns.len()
         || columns.iter().any(|column| *column >= relation.columns.len())
     {
@@ -64,7 +67,8 @@ fn count(expr: &Expr) -> Option<usize> {
     }
 }
 
-/// The relation that a plan reads and which of its columns the plan's columns are. Equalities are put into `equal` by column.
+/// The relation that a plan reads and which of its columns the plan's columns are. Equalities are
+/// put into `equal` by column.
 fn walk<'c>(
     plan: &LogicalPlan,
     catalog: &'c Catalog,
@@ -158,7 +162,8 @@ fn value_of(expr: &Expr, data_type: &DataType) -> Option<LookupValue> {
                 let cast = value.cast_to(c.field.data_type()).ok()?;
                 exact(cast, data_type)
             }
-            // The parameter's own type decides; a wider one than the column's is for the query engine.
+            // The parameter's own type decides; a wider one than the column's is for the query
+            // engine.
             _ => None,
         },
         Expr::Literal(value, _) => exact(value.clone(), data_type),

@@ -1,7 +1,8 @@
 //! The query binder: from sqlparser's AST to a typed DataFusion plan, by PostgreSQL's rules.
 //!
-//! Names are resolved in [`scope`]s, never in a plan's schema. Every plan column has a name that is unique in its statement, so
-//! no later rewrite can capture another one. AST nodes are destructured in full: a clause is implemented or refused by name.
+//! Names are resolved in [`scope`]s, never in a plan's schema. Every plan column has a name that is
+//! unique in its statement, so no later rewrite can capture another one. AST nodes are destructured
+//! in full: a clause is implemented or refused by name.
 //!
 //! Reading order: this file, [`scope`], [`select`], [`from`], [`grouping`], then `bind::expr`.
 
@@ -39,10 +40,12 @@ use eddyline_types::{Error, Result};
 use scope::{QueryLevel, ScopeColumn};
 use sqlparser::ast::{Query, SetExpr, Spanned};
 
-/// Plan columns of one statement. Views and functions are expanded at each use, which can double with every level.
+/// Plan columns of one statement. Views and functions are expanded at each use, which can double
+/// with every level.
 const MAX_NAMES: usize = 1_000_000;
 
-/// What binding learns about a whole statement. If something is learnt after it was needed, the statement is bound again.
+/// What binding learns about a whole statement. If something is learnt after it was needed, the
+/// statement is bound again.
 #[derive(Default)]
 pub(crate) struct StatementInference {
     /// Plan names given so far.
@@ -54,11 +57,13 @@ pub(crate) struct StatementInference {
     pub beside_text: Vec<String>,
     /// Some expression refers to an enclosing query.
     pub correlated: bool,
-    /// A system table is read. Its `oid`, `regproc` and `"char"` columns are numbers or text here, so they compare loosely.
+    /// A system table is read. Its `oid`, `regproc` and `"char"` columns are numbers or text here,
+    /// so they compare loosely.
     pub reads_catalog: bool,
     /// The expression is a column's default, generation or watermark.
     pub is_of_column: bool,
-    /// The nullable side of an outer join is referred to as a whole row, which is NULL where there is no match.
+    /// The nullable side of an outer join is referred to as a whole row, which is NULL where there
+    /// is no match.
     pub marks_matches: bool,
     /// The order in which a function returns its rows matters.
     pub numbers_rows: bool,
@@ -90,7 +95,8 @@ pub(crate) struct QueryBinder<'b> {
 pub(crate) enum OrderSource {
     #[default]
     None,
-    /// A set-returning function or VALUES. The keys exist only with [`StatementInference::numbers_rows`].
+    /// A set-returning function or VALUES. The keys exist only with
+    /// [`StatementInference::numbers_rows`].
     Function,
     /// ORDER BY in a subquery or view.
     Inherited,
@@ -100,7 +106,8 @@ pub(crate) enum OrderSource {
     Sorted,
 }
 
-/// The order of a query's rows. A plan keeps no order between operators, so whatever depends on it sorts by these keys.
+/// The order of a query's rows. A plan keeps no order between operators, so whatever depends on it
+/// sorts by these keys.
 #[derive(Clone, Default)]
 pub(crate) struct RowOrder {
     pub keys: Vec<SortExpr>,
@@ -139,7 +146,8 @@ pub(super) fn refuse(clauses: &[(bool, &str)]) -> Result<()> {
 }
 
 impl Binder<'_> {
-    /// Runs `bind` until it learns nothing new. Also returns the parameter types; undetermined ones are text.
+    /// Runs `bind` until it learns nothing new. Also returns the parameter types; undetermined ones
+    /// are text.
     pub(super) fn infer<T>(
         &self,
         bind: impl Fn(&mut QueryBinder<'_>) -> Result<T>,
@@ -191,7 +199,8 @@ impl<'b> QueryBinder<'b> {
         Column::new_unqualified(output::unique(name, self.inference.names))
     }
 
-    /// Gives an error the position of a node, unless it has one or the node is not part of the statement's text.
+    /// Gives an error the position of a node, unless it has one or the node is not part of the
+    /// statement's text.
     pub fn locate(&self, error: Error, node: &dyn Spanned) -> Error {
         if error.position().is_some() || self.function.is_some() || self.binder.viewing.is_some() {
             return error;
@@ -277,7 +286,8 @@ impl<'b> QueryBinder<'b> {
             }
             SetExpr::Insert(_) | SetExpr::Update(_) | SetExpr::Delete(_) | SetExpr::Merge(_) => {
                 Err(Error::unsupported(
-                    "a data-modifying statement must be at the top level of a statement or of its WITH clause",
+                    "a data-modifying statement must be at the top level of a statement or of its \
+                     WITH clause",
                 ))
             }
         }

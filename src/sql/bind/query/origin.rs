@@ -1,4 +1,5 @@
-//! The source table and column of each result column, for RowDescription. JDBC's metadata and updatable result sets need them.
+//! The source table and column of each result column, for RowDescription. JDBC's metadata and
+//! updatable result sets need them.
 
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion::logical_expr::{Expr, JoinType, LogicalPlan, TableScan};
@@ -34,7 +35,8 @@ pub(super) fn with_origins(
     ))
 }
 
-/// A result has the type of its expression, and not of its origin: a cast to text leaves no trace in the plan.
+/// A result has the type of its expression, and not of its origin: a cast to text leaves no trace
+/// in the plan.
 pub(crate) fn with_type(field: Field, value: &ColumnDef) -> Field {
     let of =
         ColumnDef { data_type: field.data_type().clone(), ..value.with_same_type("") }.sql_type();

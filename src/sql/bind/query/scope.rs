@@ -20,7 +20,8 @@ pub(crate) struct ScopeColumn {
     pub ty: DataType,
     pub flavor: TypeDetail,
     pub domain: Option<Arc<eddyline_protocol::domain_type::DomainType>>,
-    /// The untyped literal or parameter in a select list. It is text unless a set operation or INSERT gives it a type.
+    /// The untyped literal or parameter in a select list. It is text unless a set operation or
+    /// INSERT gives it a type.
     pub untyped: Option<Box<TypedExpr>>,
     /// It can be named, but is not part of `*` or of the whole row.
     pub hidden: bool,
@@ -173,7 +174,8 @@ pub(crate) struct QueryLevel {
     pub clause: &'static str,
     pub calls: Vec<HoistedCall>,
     pub windows: Vec<(String, ast::WindowSpec)>,
-    /// The select list. Later clauses may use its names inside expressions, which PostgreSQL does not allow.
+    /// The select list. Later clauses may use its names inside expressions, which PostgreSQL does
+    /// not allow.
     pub outputs: Vec<(String, TypedExpr)>,
     /// Subqueries that were bound, so that GROUP BY and ORDER BY recognise a repeated one.
     pub subqueries: Vec<(ast::Expr, TypedExpr)>,
@@ -278,7 +280,8 @@ impl QueryBinder<'_> {
         self.levels.last_mut().expect("expressions are bound inside a level")
     }
 
-    /// The levels that names can refer to, innermost first. A function's body does not see its caller.
+    /// The levels that names can refer to, innermost first. A function's body does not see its
+    /// caller.
     pub fn visible_levels(&self) -> impl Iterator<Item = (usize, &QueryLevel)> {
         self.levels
             .iter()

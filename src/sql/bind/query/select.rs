@@ -1,4 +1,5 @@
-//! One SELECT. All its expressions are bound against FROM first; the plan is then built in SQL's order of evaluation.
+//! One SELECT. All its expressions are bound against FROM first; the plan is then built in SQL's
+//! order of evaluation.
 
 use super::scope::{CallKind, FromItem, HoistedCall, NameScope, find_column, shown};
 use super::{OrderSource, QueryBinder, RowOrder, RowSet, plans, refuse, unsupported};
@@ -28,7 +29,8 @@ pub(super) fn sort_items(order_by: Option<&ast::OrderBy>) -> Result<&[OrderByExp
     }
 }
 
-/// Refuses the clauses of other dialects. Those that are ignored here are bound by [`QueryBinder::select`].
+/// Refuses the clauses of other dialects. Those that are ignored here are bound by
+/// [`QueryBinder::select`].
 fn check_clauses(select: &Select) -> Result<()> {
     #[rustfmt::skip]
     let Select {
@@ -115,7 +117,8 @@ impl QueryBinder<'_> {
         }
         plan = plans::filter(self.apply_windows(plan, &order)?, qualify)?;
         let is_distinct = select.distinct == Some(ast::Distinct::Distinct);
-        // As in PostgreSQL, set-returning functions and side effects run after a sort that does not need them.
+        // As in PostgreSQL, set-returning functions and side effects run after a sort that does not
+        // need them.
         let is_early = |key: &Expr| key.is_volatile() || self.level().reads_set_function(key);
         let sorts_first = !keys.is_empty()
             && !is_distinct
@@ -226,7 +229,8 @@ impl QueryBinder<'_> {
         }
     }
 
-    /// An item of ORDER BY, GROUP BY or DISTINCT ON: the number or name of an output column, or an expression.
+    /// An item of ORDER BY, GROUP BY or DISTINCT ON: the number or name of an output column, or an
+    /// expression.
     pub(super) fn output_or_expr(&mut self, expr: &ast::Expr, clause: &str) -> Result<TypedExpr> {
         let level = self.level();
         let output = match expr {
@@ -352,7 +356,8 @@ impl QueryBinder<'_> {
         }
         let is_needed = order.source != OrderSource::None
             && (order.source != OrderSource::Function || self.inference.numbers_rows);
-        // Nested calls do not run in lockstep, and volatile ones would be evaluated again for their length.
+        // Nested calls do not run in lockstep, and volatile ones would be evaluated again for their
+        // length.
         let level = self.level();
         if is_needed
             && !level

@@ -62,7 +62,8 @@ impl QueryBinder<'_> {
         Ok(Some(FromItem::named(self.messages(&source)?, &name.name)))
     }
 
-    /// An integer is a snapshot's ID. A timestamp, or an interval before now, becomes Unix milliseconds.
+    /// An integer is a snapshot's ID. A timestamp, or an interval before now, becomes Unix
+    /// milliseconds.
     pub(super) fn snapshot_option(&mut self, written: &ast::Expr) -> Result<(String, String)> {
         let moment = self.moment(written)?;
         let value = crate::stream::table::evaluate_once(&moment.expr, Volatility::Stable)

@@ -148,7 +148,8 @@ impl QueryBinder<'_> {
         if items.is_empty() { Err(missing()) } else { Ok(items) }
     }
 
-    /// A function that the batch engine scans as a table. A constant integer series then streams instead of building an array.
+    /// A function that the batch engine scans as a table. A constant integer series then streams
+    /// instead of building an array.
     fn provided_table(&mut self, name: &str, call: &ast::Function) -> Result<Option<RowSet>> {
         let function = self
             .binder

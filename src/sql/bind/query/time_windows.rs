@@ -1,4 +1,5 @@
-//! TUMBLE, HOP and SESSION in FROM: each row with the `window_start` and `window_end` of the windows that contain it.
+//! TUMBLE, HOP and SESSION in FROM: each row with the `window_start` and `window_end` of the
+//! windows that contain it.
 
 use super::scope::{FromItem, ScopeColumn};
 use super::{QueryBinder, RowOrder, plans};
@@ -14,8 +15,9 @@ use eddyline_expr::{pg_types, time_frames, time_windows};
 use eddyline_types::{Error, Result, SqlState, time_zone};
 use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, ObjectName};
 
-const USAGE: &str = "Use TUMBLE(table, column, size [, offset]), HOP(table, column, slide, size [, offset]) or SESSION(table, column, gap [, key ...]). \
-                     TUMBLE and HOP also take timezone => 'name'.";
+const USAGE: &str = "Use TUMBLE(table, column, size [, offset]), HOP(table, column, slide, size \
+                     [, offset]) or SESSION(table, column, gap [, key ...]). TUMBLE and HOP also \
+                     take timezone => 'name'.";
 
 /// The value of the argument `timezone => ..`.
 fn zone_argument(arg: &FunctionArg) -> Option<&ast::Expr> {

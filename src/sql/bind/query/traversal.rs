@@ -1,4 +1,5 @@
-//! SEARCH and CYCLE: further columns of a recursive query, computed from a row's own columns and those of its parent.
+//! SEARCH and CYCLE: further columns of a recursive query, computed from a row's own columns and
+//! those of its parent.
 
 use super::scope::{ScopeColumn, find_column};
 use super::{QueryBinder, RowOrder, RowSet, plans, unsupported};
@@ -17,7 +18,8 @@ pub(super) fn carrying(term: &SetExpr, name: &str, added: &[ScopeColumn]) -> Res
     }
     let nested = || {
         unsupported(
-            "SEARCH or CYCLE with a recursive reference that is not in the FROM list of the recursive term",
+            "SEARCH or CYCLE with a recursive reference that is not in the FROM list of the \
+             recursive term",
         )
     };
     let SetExpr::Select(select) = &mut term else { return Err(nested()) };
@@ -41,7 +43,8 @@ pub(super) fn carrying(term: &SetExpr, name: &str, added: &[ScopeColumn]) -> Res
 }
 
 impl QueryBinder<'_> {
-    /// Adds the clauses' columns to a term. `first`: the query's own columns, if this is the recursive term, which ends with the parent's values.
+    /// Adds the clauses' columns to a term. `first`: the query's own columns, if this is the
+    /// recursive term, which ends with the parent's values.
     pub(super) fn traversed(
         &mut self,
         mut rows: RowSet,
@@ -118,7 +121,8 @@ impl QueryBinder<'_> {
         self.project(rows.plan, items, RowOrder::default())
     }
 
-    /// The columns that a clause lists. Exact numbers get the type that holds those of every iteration.
+    /// The columns that a clause lists. Exact numbers get the type that holds those of every
+    /// iteration.
     fn tracked(
         &mut self,
         columns: &[ScopeColumn],

@@ -14,11 +14,15 @@ pub(crate) fn bind_analyze(
 ) -> Result<BoundStatement> {
     match bind(inner, context, &[])? {
         BoundStatement::Query(select) => {
-            let lookup = select.lookup.as_ref().map(|l| crate::stream::explain::lookup(l, context.catalog));
+            let lookup =
+                select.lookup.as_ref().map(|l| crate::stream::explain::lookup(l, context.catalog));
             Ok(BoundStatement::Analyze { query: select, lookup })
         }
         _ => Err(Error::unsupported("EXPLAIN ANALYZE of this statement is not supported")
-            .with_hint("Use it with a SELECT, or use EXPLAIN ANALYZE MATERIALIZED VIEW or SINK for a running job.")),
+            .with_hint(
+                "Use it with a SELECT, or use EXPLAIN ANALYZE MATERIALIZED VIEW or SINK for a \
+                 running job.",
+            )),
     }
 }
 
@@ -34,11 +38,12 @@ pub(crate) fn bind_analyze_job(binder: &Binder<'_>, name: &ObjectName) -> Result
     }
     let job = relation.id;
     let text = format!(
-        "SELECT fragment, shard, operator, rows_in, rows_out, busy_us, blocked_us, state_rows, state_bytes FROM (\
-         SELECT fragment, shard, 0 AS place, operators AS operator, rows_in, rows_out, busy_us, blocked_us, \
-         CAST(NULL AS BIGINT) AS state_rows, state_bytes FROM eddy_catalog.shards WHERE job = {job} \
-         UNION ALL SELECT fragment, shard, place, '  ' || operator, rows_in, rows_out, busy_us, CAST(NULL AS BIGINT), \
-         state_rows, state_bytes FROM eddy_catalog.operators WHERE job = {job}) AS parts ORDER BY fragment, shard, place"
+        "SELECT fragment, shard, operator, rows_in, rows_out, busy_us, blocked_us, state_rows, \
+         state_bytes FROM (SELECT fragment, shard, 0 AS place, operators AS operator, rows_in, \
+         rows_out, busy_us, blocked_us, CAST(NULL AS BIGINT) AS state_rows, state_bytes FROM \
+         eddy_catalog.shards WHERE job = {job} UNION ALL SELECT fragment, shard, place, '  ' || \
+         operator, rows_in, rows_out, busy_us, CAST(NULL AS BIGINT), state_rows, state_bytes FROM \
+         eddy_catalog.operators WHERE job = {job}) AS parts ORDER BY fragment, shard, place"
     );
     let Some(StatementTree::Sql(statement)) = crate::parse::parse(&text)?.pop().map(|p| p.tree)
     else {

@@ -1,4 +1,5 @@
-//! Statements about the session: variables, transactions, prepared statements; and those that are accepted or refused by name.
+//! Statements about the session: variables, transactions, prepared statements; and those that are
+//! accepted or refused by name.
 
 use crate::bind::Binder;
 use crate::bind::ddl::{functions, schemas, truncate};

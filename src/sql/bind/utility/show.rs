@@ -52,8 +52,9 @@ pub(crate) fn bind_show(binder: &Binder<'_>, tree: &ShowTree) -> Result<BoundSta
         }
         ShowTree::Jobs => {
             // Progress is runtime state, so it comes from a system table.
-            const JOBS: &str = "SELECT id AS \"Id\", definition AS \"Statement\", progress AS \"Progress\" \
-                 FROM eddy_catalog.jobs WHERE status = 'creating' ORDER BY id";
+            const JOBS: &str = "SELECT id AS \"Id\", definition AS \"Statement\", progress AS \
+                                \"Progress\" FROM eddy_catalog.jobs WHERE status = 'creating' \
+                                ORDER BY id";
             crate::bind::query::bind_text(binder, JOBS).map(|select| {
                 BoundStatement::Query(Box::new(SelectQuery { tag: "SHOW", ..select }))
             })

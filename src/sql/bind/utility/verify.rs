@@ -1,4 +1,5 @@
-//! VERIFY MATERIALIZED VIEW: the rows in which a view differs from what its query gives now, computed by the batch engine from the same snapshot.
+//! VERIFY MATERIALIZED VIEW: the rows in which a view differs from what its query gives now,
+//! computed by the batch engine from the same snapshot.
 
 use crate::bind::{Binder, query};
 use crate::statement::{BoundStatement, ParsedStatement};
@@ -16,7 +17,8 @@ impl ParsedStatement {
     }
 }
 
-/// `difference` is `missing` for rows that the view lacks, `extra` for those that it should not have; then come the view's columns.
+/// `difference` is `missing` for rows that the view lacks, `extra` for those that it should not
+/// have; then come the view's columns.
 pub(crate) fn bind_verify(binder: &Binder<'_>, name: &ObjectName) -> Result<BoundStatement> {
     let view = binder.relation(name)?;
     if view.kind != RelationKind::MaterializedView {
@@ -58,11 +60,12 @@ pub(crate) fn bind_verify(binder: &Binder<'_>, name: &ObjectName) -> Result<Boun
     };
     let (stored, computed) = (rows("", -1), rows(DEFINITION, 1));
     let numbered = listed(|at, _| format!(", c{at}"));
-    // One aggregation computes the query once, and spills better than EXCEPT ALL in both directions.
+    // One aggregation computes the query once, and spills better than EXCEPT ALL in both
+    // directions.
     let text = format!(
-        "SELECT CASE WHEN d.excess > 0 THEN 'missing' ELSE 'extra' END AS difference{} \
-         FROM (SELECT sum(weight) AS excess{numbered} FROM ({computed} UNION ALL {stored}) u GROUP BY {} HAVING sum(weight) <> 0) d, \
-         generate_series(1, abs(d.excess)) ORDER BY d.excess < 0",
+        "SELECT CASE WHEN d.excess > 0 THEN 'missing' ELSE 'extra' END AS difference{} FROM \
+         (SELECT sum(weight) AS excess{numbered} FROM ({computed} UNION ALL {stored}) u GROUP BY \
+         {} HAVING sum(weight) <> 0) d, generate_series(1, abs(d.excess)) ORDER BY d.excess < 0",
         listed(|at, name| format!(", d.c{at} AS {name}")),
         numbered.strip_prefix(',').unwrap_or("()"),
     );

@@ -1,5 +1,6 @@
-//! User-defined aggregates. Each that can follow its input's changes gets an aggregation of its own, which is joined to the others by the
-//! group. Any other is computed from all rows of a changed group.
+//! User-defined aggregates. Each that can follow its input's changes gets an aggregation of its
+//! own, which is joined to the others by the group. Any other is computed from all rows of a
+//! changed group.
 
 use super::lift::{CallLifter, join_on, project};
 use crate::bind::expr::null;

@@ -1,4 +1,5 @@
-//! Moves every call of a function in another language into a projection of its own, which adds the result to its input.
+//! Moves every call of a function in another language into a projection of its own, which adds the
+//! result to its input.
 
 use super::aggregates::AggregatePlanner;
 use crate::bind::expr::short_circuits::{ConditionalRewrite, all_in_order};
@@ -84,7 +85,8 @@ impl ExtendedInput<'_, '_> {
         .apply(expr, conditions)
     }
 
-    /// A pending result is NULL. Across projections, nothing would keep that from deciding what another model is sent.
+    /// A pending result is NULL. Across projections, nothing would keep that from deciding what
+    /// another model is sent.
     fn check_models_are_independent(&self) -> Result<()> {
         let mut pending = Vec::new();
         for (call, conditions, column) in &self.calls {
@@ -347,7 +349,8 @@ impl CallLifter<'_> {
             .map(LogicalPlan::Projection)
     }
 
-    /// A join that is not inner, from the distinct pairs of values that meet its condition. Its own operator could not call a function.
+    /// A join that is not inner, from the distinct pairs of values that meet its condition. Its own
+    /// operator could not call a function.
     fn over_pairs(
         &mut self,
         sides: [Arc<LogicalPlan>; 2],

@@ -1,4 +1,5 @@
-//! Plans the operators that call functions in other languages. [`lift`] and `aggregates` prepare the logical plan for them.
+//! Plans the operators that call functions in other languages. [`lift`] and `aggregates` prepare
+//! the logical plan for them.
 
 mod aggregates;
 pub(crate) mod lift;
@@ -24,7 +25,8 @@ use eddyline_types::Result;
 /// The planner's counterpart of [`FunctionCallNode`].
 #[derive(Clone, Debug)]
 pub(crate) struct FunctionCallOp {
-    /// Copies of an operator have the same number and are built once, so that all see the same results.
+    /// Copies of an operator have the same number and are built once, so that all see the same
+    /// results.
     pub number: usize,
     routine: Routine,
     arguments: Vec<usize>,
@@ -48,7 +50,8 @@ fn lifted_call(projection: &Projection) -> Option<(&Logical, Option<&Logical>)> 
         .then_some((call, condition))
 }
 
-/// Brings the changes of each key to one shard. Returns the key with its distribution columns first.
+/// Brings the changes of each key to one shard. Returns the key with its distribution columns
+/// first.
 fn placed(input: StreamPlan, key: &[usize]) -> (StreamPlan, Vec<usize>) {
     let input = match &input.dist {
         RowDistribution::Single => input,

@@ -1,7 +1,7 @@
 //! The watermark of every column of a plan, and the state that each makes obsolete.
 //!
-//! A column has a watermark if no row below it will be inserted into or retracted from the plan's output. That holds whatever the operator emits, and is all
-//! that closing and cleaning rely on.
+//! A column has a watermark if no row below it will be inserted into or retracted from the plan's
+//! output. That holds whatever the operator emits, and is all that closing and cleaning rely on.
 
 use super::filter::FilterKind;
 use super::monotone::steps;
@@ -125,7 +125,8 @@ fn derived(plan: &StreamPlan, inputs: &[ColumnBounds]) -> ColumnBounds {
     }
 }
 
-/// Whether a column with the watermark `bound` is a rising function of one with the watermark `base`.
+/// Whether a column with the watermark `bound` is a rising function of one with the watermark
+/// `base`.
 pub(crate) fn follows(bound: &TimeBound, base: Option<&TimeBound>) -> bool {
     let Some(base) = base.filter(|base| base.0.len() == bound.0.len()) else { return false };
     let rests: Vec<_> = bound
@@ -137,13 +138,15 @@ pub(crate) fn follows(bound: &TimeBound, base: Option<&TimeBound>) -> bool {
     rests.iter().all(|rest| rest.is_some() && *rest == rests[0])
 }
 
-/// The column by which rows are in ascending time. A NULL that sorts first would come before rows that are final.
+/// The column by which rows are in ascending time. A NULL that sorts first would come before rows
+/// that are final.
 pub(crate) fn time_column(rows: &PartitionOrder, input: &StreamPlan) -> Option<usize> {
     let first = rows.order.first().filter(|key| !key.descending)?;
     (!first.nulls_first || !input.schema[first.column].is_nullable()).then_some(first.column)
 }
 
-/// The column by which the top operator of a plan holds rows until they are final, and its watermark in the input.
+/// The column by which the top operator of a plan holds rows until they are final, and its
+/// watermark in the input.
 pub(crate) fn closing_bound(plan: &StreamPlan) -> Option<(usize, TimeBound)> {
     let (column, input) = match &plan.op {
         StreamOp::Agg { group, closes, .. } => (*closes).map(|at| (at, group[at]))?,
@@ -164,7 +167,8 @@ pub(crate) fn by_partition(input: &ColumnBounds, columns: &[usize]) -> Option<St
     columns.iter().find_map(|at| whole(*at, &input[*at]))
 }
 
-/// The rows of each partition expire so far below the watermark of their time, but for some that are spared.
+/// The rows of each partition expire so far below the watermark of their time, but for some that
+/// are spared.
 pub(crate) fn oldest(
     input: &ColumnBounds,
     time: usize,

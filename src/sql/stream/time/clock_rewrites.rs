@@ -1,4 +1,5 @@
-//! Rewrites uses of `now()` into the one that a dynamic filter maintains: a row's value compared with a function of the clock.
+//! Rewrites uses of `now()` into the one that a dynamic filter maintains: a row's value compared
+//! with a function of the clock.
 
 use super::filter::has_now;
 use super::monotone::{rises_with_now, rising_core};
@@ -37,7 +38,8 @@ fn threshold(holds: impl Fn(i64) -> Option<bool>) -> Option<i64> {
     Some(high)
 }
 
-/// What is left of an expression without the functions that rise with an age. An age has no months, and less than 24 hours beside its days.
+/// What is left of an expression without the functions that rise with an age. An age has no months,
+/// and less than 24 hours beside its days.
 fn age_in<'e>(expr: &'e Expr, schema: &DFSchema) -> &'e Expr {
     match rising_core(expr, schema) {
         whole @ Expr::ScalarFunction(call)
@@ -54,8 +56,9 @@ fn age_in<'e>(expr: &'e Expr, schema: &DFSchema) -> &'e Expr {
     }
 }
 
-/// Solves `f(now() - time) op constant` for `time`, where `f` rises. The age is a whole number of days, microseconds or other
-/// units, so a search finds the exact one at which the comparison changes.
+/// Solves `f(now() - time) op constant` for `time`, where `f` rises. The age is a whole number of
+/// days, microseconds or other units, so a search finds the exact one at which the comparison
+/// changes.
 pub(super) fn solved_for_time(condition: &Expr, schema: &DFSchema) -> Option<Expr> {
     let Expr::BinaryExpr(BinaryExpr { left, op, right }) = condition else { return None };
     let (function, op, constant) =
@@ -113,7 +116,8 @@ pub(super) fn solved_for_time(condition: &Expr, schema: &DFSchema) -> Option<Exp
     }
 }
 
-/// An aggregate whose FILTER clauses have `now()`, over a union: the whole input, and for each such clause the rows that pass it.
+/// An aggregate whose FILTER clauses have `now()`, over a union: the whole input, and for each such
+/// clause the rows that pass it.
 pub(crate) fn without_timed_filters(aggregate: &Aggregate) -> Result<Option<Aggregate>> {
     let mut conditions = vec![lit(true)];
     let mut calls = Vec::from_iter(aggregate.aggr_expr.iter().cloned().map(Expr::unalias));

@@ -1,4 +1,5 @@
-//! Comparisons with a bound that moves: with `now()`, with a scalar subquery, and with the watermark that closes windows.
+//! Comparisons with a bound that moves: with `now()`, with a scalar subquery, and with the
+//! watermark that closes windows.
 
 use super::bounds::{ColumnBounds, held};
 use super::bounds::{closing_bound, follows, watermarks};
@@ -57,7 +58,8 @@ fn is_range(op: Operator) -> bool {
     matches!(op, Operator::Gt | Operator::GtEq | Operator::Lt | Operator::LtEq)
 }
 
-/// A dynamic filter. An input without a distribution is partitioned by its key, or else by all columns.
+/// A dynamic filter. An input without a distribution is partitioned by its key, or else by all
+/// columns.
 fn dynamic_filter(
     input: StreamPlan,
     filter: FilterOp,
@@ -104,7 +106,8 @@ fn compared(
         .select((0..width).collect()))
 }
 
-/// A comparison as `value op bound`, where only the bound has `now()`. `now() - t < span` is `t > now() - span`.
+/// A comparison as `value op bound`, where only the bound has `now()`. `now() - t < span` is
+/// `t > now() - span`.
 fn clock_comparison(condition: &Logical) -> Option<(Logical, Operator, Logical)> {
     let Logical::BinaryExpr(BinaryExpr { left, op, right }) = condition else { return None };
     let (value, op, bound) =
@@ -157,11 +160,13 @@ pub(crate) fn clock_filter(
     {
         return clock_filter(input, schema, &solved, bypass);
     }
-    let (value, op, bound) = clock_comparison(condition).filter(|(_, op, _)| is_range(*op) || *op == Operator::Eq).ok_or_else(|| {
-        let instead =
-            "Compare a column with now() plus or minus a constant, as in ts > now() - INTERVAL '1 hour'. Only one side of an OR may do so.";
-        refused("this condition with now()", instead)
-    })?;
+    let (value, op, bound) = clock_comparison(condition)
+        .filter(|(_, op, _)| is_range(*op) || *op == Operator::Eq)
+        .ok_or_else(|| {
+            let instead = "Compare a column with now() plus or minus a constant, as in ts > now() \
+                           - INTERVAL '1 hour'. Only one side of an OR may do so.";
+            refused("this condition with now()", instead)
+        })?;
     let types = (
         value.get_type(schema).map_err(from_datafusion)?,
         bound.get_type(schema).map_err(from_datafusion)?,
@@ -196,7 +201,8 @@ pub(crate) fn clock_filter(
     })
 }
 
-/// Below EMIT ON WINDOW CLOSE, a condition by which rows expire is tested once, when they arrive. Otherwise no window would be final.
+/// Below EMIT ON WINDOW CLOSE, a condition by which rows expire is tested once, when they arrive.
+/// Otherwise no window would be final.
 pub(crate) fn arrival_condition(
     input: &StreamPlan,
     schema: &DFSchema,
@@ -290,7 +296,8 @@ impl StreamPlanner<'_> {
         Ok(Some(plan))
     }
 
-    /// With EMIT ON WINDOW CLOSE, holds the rows of an operator back until they are final, if a watermark tells when that is.
+    /// With EMIT ON WINDOW CLOSE, holds the rows of an operator back until they are final, if a
+    /// watermark tells when that is.
     pub(crate) fn closed(&self, mut plan: StreamPlan) -> Result<StreamPlan> {
         if !self.closes || plan.append_only {
             return Ok(plan);
@@ -332,13 +339,15 @@ pub(crate) fn check_closed(tree: &StreamPlan) -> Result<()> {
     let (problem, instead) = if marked_inputs(tree).is_empty() {
         (
             "no input of the query has a watermark",
-            "Declare one on the source or APPEND ONLY table, as in WATERMARK FOR ts AS ts - INTERVAL '5 seconds', or leave EMIT ON WINDOW CLOSE out.",
+            "Declare one on the source or APPEND ONLY table, as in WATERMARK FOR ts AS ts - \
+             INTERVAL '5 seconds', or leave EMIT ON WINDOW CLOSE out.",
         )
     } else if !tree.append_only {
         (
             "no watermark tells when a row of this query is final",
-            "Group, partition or join by window_start or window_end of a watermarked column (window_end for SESSION), or order an OVER window by that column. \
-             Otherwise leave EMIT ON WINDOW CLOSE out.",
+            "Group, partition or join by window_start or window_end of a watermarked column \
+             (window_end for SESSION), or order an OVER window by that column. Otherwise leave \
+             EMIT ON WINDOW CLOSE out.",
         )
     } else {
         return Ok(());

@@ -21,7 +21,8 @@ pub(crate) struct FrameReach {
     pub ahead: Option<FrameExtent>,
     /// The gap, if the calls find sessions.
     pub session: Option<i64>,
-    /// Output columns that stay above the time's watermark, each by some distance, besides the time itself.
+    /// Output columns that stay above the time's watermark, each by some distance, besides the time
+    /// itself.
     pub finality: Vec<(usize, i64)>,
 }
 

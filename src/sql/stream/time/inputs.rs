@@ -1,7 +1,8 @@
 //! Where a job's watermarks start: at a source, at a table's writers, or at another job's output.
 //!
-//! An idle input follows those that it shares a closing window with, and sets aside what it gets for a closed one.
-//! Inputs that only meet in a union, or in state that is cleaned, stay apart: nothing there would justify a late row.
+//! An idle input follows those that it shares a closing window with, and sets aside what it gets
+//! for a closed one. Inputs that only meet in a union, or in state that is cleaned, stay apart:
+//! nothing there would justify a late row.
 
 use super::bounds::ColumnBounds;
 use super::bounds::{closing_bound, state_bounds, time_bounds};
@@ -37,7 +38,8 @@ pub(crate) struct InputWatermarks {
     pub is_checked: bool,
 }
 
-/// An input with the watermarks of its relation. `columns` are its columns' positions in that; origins are taken from `next`.
+/// An input with the watermarks of its relation. `columns` are its columns' positions in that;
+/// origins are taken from `next`.
 pub(crate) fn with_watermarks(
     input: StreamPlan,
     relation: &Arc<Relation>,
@@ -87,7 +89,8 @@ fn change_inputs(plan: &mut StreamPlan, change: &mut dyn FnMut(&mut InputWaterma
     }
 }
 
-/// Numbers the origins of a finished tree, parts of which may be copies, and says which inputs follow which.
+/// Numbers the origins of a finished tree, parts of which may be copies, and says which inputs
+/// follow which.
 pub(crate) fn group_inputs(tree: &mut StreamPlan) {
     let mut relations = Vec::new();
     change_inputs(tree, &mut |input| {
@@ -184,7 +187,8 @@ impl GraphBuilder {
         Ok(())
     }
 
-    /// Sets late rows aside. `read` are the positions of the input's columns in the relation; `None`: they are the relation's.
+    /// Sets late rows aside. `read` are the positions of the input's columns in the relation;
+    /// `None`: they are the relation's.
     pub(crate) fn push_late_rows(
         &mut self,
         open: &mut OpenFragment,
@@ -232,7 +236,8 @@ impl GraphBuilder {
         Ok(open)
     }
 
-    /// Builds the inputs that others follow, or that look for late rows, before anything that reads them.
+    /// Builds the inputs that others follow, or that look for late rows, before anything that reads
+    /// them.
     pub(crate) fn open_tree(&mut self, tree: &StreamPlan) -> Result<OpenFragment> {
         let inputs = marked_inputs(tree);
         let followed: BTreeSet<u32> = inputs
@@ -295,7 +300,8 @@ impl GraphBuilder {
         Ok(open)
     }
 
-    /// Gives the watermarks of a view's first `visible` columns to those that read it. Returns the columns that have one.
+    /// Gives the watermarks of a view's first `visible` columns to those that read it. Returns the
+    /// columns that have one.
     pub(crate) fn publish_watermarks(
         &mut self,
         open: &mut OpenFragment,

@@ -1,4 +1,5 @@
-//! The watermarks of a join's output and the state that they make obsolete, from the time conditions between its sides.
+//! The watermarks of a join's output and the state that they make obsolete, from the time
+//! conditions between its sides.
 
 use super::bounds::{ColumnBounds, StateBound};
 use super::monotone::{fixed_length, shifted};
@@ -13,7 +14,8 @@ use eddyline_expr::operators::Arithmetic;
 use eddyline_expr::time_frames::is_time;
 use eddyline_protocol::plan::{JoinKind, TimeBound, TimeStep};
 
-/// A join's condition implies `later >= earlier + distance`, where `later` is a column of `side` and `earlier` one of the other side.
+/// A join's condition implies `later >= earlier + distance`, where `later` is a column of `side`
+/// and `earlier` one of the other side.
 #[derive(Clone, Copy)]
 struct TimeOrder {
     side: usize,
@@ -152,7 +154,8 @@ pub(crate) fn join_state(
     let of_side = |side: usize| {
         settled(side).find_map(|(order, mut bound)| {
             if is_preserved(join.kind, 1 - side) {
-                // Match counts are recomputed from both sides, so a row stays while one that it matches can still change.
+                // Match counts are recomputed from both sides, so a row stays while one that it
+                // matches can still change.
                 let (_, others) =
                     settled(1 - side).find(|(other, _)| other.later == order.earlier)?;
                 bound = bound.and(others.then(&[TimeStep::Shift(order.distance)]));

@@ -1,7 +1,9 @@
 //! Planning with time.
 //!
-//! [`monotone`] finds the expressions that carry a watermark, [`frames`] how far window functions reach, and [`bounds`] the watermark of every column and
-//! the state that it cleans. [`inputs`] plans where watermarks start, [`filter`] dynamic filters and EMIT ON WINDOW CLOSE, [`temporal`] temporal joins.
+//! [`monotone`] finds the expressions that carry a watermark, [`frames`] how far window functions
+//! reach, and [`bounds`] the watermark of every column and the state that it cleans. [`inputs`]
+//! plans where watermarks start, [`filter`] dynamic filters and EMIT ON WINDOW CLOSE, [`temporal`]
+//! temporal joins.
 
 pub(crate) mod bounds;
 pub(super) mod clock_rewrites;

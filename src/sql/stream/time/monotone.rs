@@ -17,7 +17,8 @@ use eddyline_types::numeric::NumberType;
 enum Monotonicity {
     Shift(i64),
     Rising,
-    /// It falls a little at the end of a month or when clocks go back. That only delays a timer, but would break a watermark's promise.
+    /// It falls a little at the end of a month or when clocks go back. That only delays a timer,
+    /// but would break a watermark's promise.
     Calendar,
 }
 
@@ -161,7 +162,8 @@ pub(crate) fn first_column() -> Logical {
     Logical::Column(Column::new_unqualified(column_name(0)))
 }
 
-/// The column that an expression follows, and the steps from its watermark to the expression's. A list of windows has that of its elements.
+/// The column that an expression follows, and the steps from its watermark to the expression's. A
+/// list of windows has that of its elements.
 pub(crate) fn steps(expr: &Logical, schema: &DFSchema) -> Option<(usize, Vec<TimeStep>)> {
     if let Logical::Column(column) = expr {
         return Some((schema.index_of_column(column).ok()?, Vec::new()));

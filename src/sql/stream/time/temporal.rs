@@ -1,4 +1,5 @@
-//! `JOIN table FOR SYSTEM_TIME AS OF PROCTIME()`: lookups by the key of the table or of one of its indexes.
+//! `JOIN table FOR SYSTEM_TIME AS OF PROCTIME()`: lookups by the key of the table or of one of its
+//! indexes.
 
 use super::bounds::{ColumnBounds, picked};
 use crate::stream::description::StreamOpDescription;
@@ -76,7 +77,8 @@ fn looked_up(plan: &LogicalPlan) -> Option<LookupSide<'_>> {
 
 pub(crate) fn misplaced() -> Error {
     Error::unsupported(
-        "FOR SYSTEM_TIME AS OF PROCTIME() is only for a table on the right side of JOIN or LEFT JOIN",
+        "FOR SYSTEM_TIME AS OF PROCTIME() is only for a table on the right side of JOIN or LEFT \
+         JOIN",
     )
 }
 
@@ -91,7 +93,8 @@ fn renumbered(expr: &Logical, schema: &DFSchema, positions: &[usize]) -> Result<
     Ok(renamed.map_err(from_datafusion)?.data)
 }
 
-/// The table's columns that the condition equates with a constant or a value of the left row, each with that value in the column's type.
+/// The table's columns that the condition equates with a constant or a value of the left row, each
+/// with that value in the column's type.
 fn equated(join: &Join, right: &LookupSide<'_>) -> Vec<(usize, Logical)> {
     let schema = join.right.schema();
     let one = |(value, column): &(Logical, Logical)| {
@@ -157,10 +160,21 @@ impl StreamPlanner<'_> {
                 .collect();
             (values.len() >= desc.distribution.max(1)).then(|| (relation.clone(), desc, values))
         };
-        path(table).or_else(|| self.catalog.indexes(id).filter_map(path).max_by_key(|(.., values)| values.len())).ok_or_else(|| {
-            Error::unsupported(format!("a temporal join must find the rows of \"{}\" by its primary key or by an index", table.name))
-                .with_hint("Compare all columns of the primary key with = in ON, or create an index on the columns that you compare.")
-        })
+        path(table)
+            .or_else(|| {
+                self.catalog.indexes(id).filter_map(path).max_by_key(|(.., values)| values.len())
+            })
+            .ok_or_else(|| {
+                Error::unsupported(format!(
+                    "a temporal join must find the rows of \"{}\" by its primary key or by an \
+                     index",
+                    table.name
+                ))
+                .with_hint(
+                    "Compare all columns of the primary key with = in ON, or create an index on \
+                     the columns that you compare.",
+                )
+            })
     }
 
     /// The join, if it is a temporal one.

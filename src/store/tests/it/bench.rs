@@ -1,5 +1,6 @@
-//! CPU per row of the write and read paths. `cargo test --release -p eddyline-store bench -- --ignored --nocapture`.
-//! CPU time of all threads of the process is counted: wall time on a shared machine says little.
+//! CPU per row of the write and read paths. `cargo test --release -p eddyline-store bench --
+//! --ignored --nocapture`. CPU time of all threads of the process is counted: wall time on a shared
+//! machine says little.
 
 use arrow::array::Array;
 use arrow::array::{ArrayRef, BinaryArray, Int64Array, RecordBatch};
@@ -55,7 +56,8 @@ fn write(ids: &mut Vec<u64>, epoch: u64) -> TableWrite {
     }
 }
 
-/// Nanoseconds of CPU that all threads of the process have used, ended ones included; in steps of a tick (10 ms).
+/// Nanoseconds of CPU that all threads of the process have used, ended ones included; in steps of a
+/// tick (10 ms).
 fn cpu_nanos() -> u64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap();
     // After the name in parentheses: user time is field 12, system time 13 from there.

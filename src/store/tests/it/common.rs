@@ -1,4 +1,5 @@
-//! What the store's tests share: a table of (key bytes, value, text), a store that can be reopened, reads as plain vectors.
+//! What the store's tests share: a table of (key bytes, value, text), a store that can be reopened,
+//! reads as plain vectors.
 
 use arrow::array::{
     ArrayRef, AsArray, BinaryArray, BooleanArray, Int64Array, RecordBatch, StringArray,
@@ -76,7 +77,8 @@ pub struct StoreFixture {
     tables: Vec<TableDesc>,
 }
 
-/// With `EDDYLINE_TEST_STORE`, a URL with options such as that of an emulator, each store in memory becomes a new folder there.
+/// With `EDDYLINE_TEST_STORE`, a URL with options such as that of an emulator, each store in memory
+/// becomes a new folder there.
 fn replaced(url: &str) -> String {
     match std::env::var("EDDYLINE_TEST_STORE") {
         Ok(store) if url.starts_with("memory:") => {
@@ -157,7 +159,8 @@ impl StoreFixture {
     }
 }
 
-/// Scans; the key is empty where the options do not ask for it, the value 0 where the column is not wanted.
+/// Scans; the key is empty where the options do not ask for it, the value 0 where the column is not
+/// wanted.
 pub async fn scan(
     snapshot: &StoreSnapshot,
     table: u32,

@@ -1,4 +1,5 @@
-//! Damaged and missing objects: always an error of kind `Corruption` that names the object, never a wrong answer, never a panic.
+//! Damaged and missing objects: always an error of kind `Corruption` that names the object, never a
+//! wrong answer, never a panic.
 
 use crate::common;
 use crate::common::{KeyValueRow, StoreFixture, table_desc};

@@ -1,4 +1,5 @@
-//! The store from outside: against a model, on damaged objects, promise by promise; and its benchmarks.
+//! The store from outside: against a model, on damaged objects, promise by promise; and its
+//! benchmarks.
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests")]
 

@@ -1,5 +1,6 @@
-//! The store against a naive model: random writes, uploads, commits, rollbacks, compactions, garbage collections, restarts and
-//! failures of the object store, with reads of all kinds at every readable epoch. A failure prints its seed; `EDDYLINE_SEED=n` runs it alone.
+//! The store against a naive model: random writes, uploads, commits, rollbacks, compactions,
+//! garbage collections, restarts and failures of the object store, with reads of all kinds at every
+//! readable epoch. A failure prints its seed; `EDDYLINE_SEED=n` runs it alone.
 
 use crate::common;
 use crate::common::{KeyValueRow, StoreFixture, table_desc};
@@ -290,7 +291,8 @@ impl StoreModel {
         }
     }
 
-    /// Runs `work`, or simulates a crash at one of its requests, reopens the store and returns `None`.
+    /// Runs `work`, or simulates a crash at one of its requests, reopens the store and returns
+    /// `None`.
     async fn unless_it_crashes<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
         let polls =
             if self.faulty && self.chance(10) { self.rng.random_range(0..12) } else { usize::MAX };
@@ -360,7 +362,8 @@ impl StoreModel {
         }
     }
 
-    /// Any epoch of the past shows the last commit before it; nothing younger than the horizon is refused.
+    /// Any epoch of the past shows the last commit before it; nothing younger than the horizon is
+    /// refused.
     async fn check_past(&mut self, snapshot: StoreSnapshot, domain: usize, table: u32) {
         let epoch = self.rng.random_range(0..=self.clock);
         let commit = self.commits[domain].iter().rev().find(|commit| **commit <= epoch).copied();

@@ -45,7 +45,8 @@ impl AlterTableBinder<'_, '_> {
         let is_computed = has_default || column.generated.is_some() || tree.numbered.is_some();
         if self.new.cdc_source().is_some() && is_computed {
             return Err(Error::unsupported(
-                "a new column of a captured table gets its values from the source, and has no default",
+                "a new column of a captured table gets its values from the source, and has no \
+                 default",
             ));
         }
         column.initial_default =
@@ -56,9 +57,13 @@ impl AlterTableBinder<'_, '_> {
             && column.initial_default.is_none();
         if self.new.append_only && fills {
             return Err(Error::unsupported(
-                "a column with a value for each row cannot be added to an append-only table: its rows do not change",
+                "a column with a value for each row cannot be added to an append-only table: its \
+                 rows do not change",
             )
-            .with_hint("Add the column without a default, then use ALTER COLUMN ... SET DEFAULT. Existing rows keep NULL."));
+            .with_hint(
+                "Add the column without a default, then use ALTER COLUMN ... SET DEFAULT. \
+                 Existing rows keep NULL.",
+            ));
         }
         let position = self.new.columns.len();
         self.fills |= fills;
@@ -74,7 +79,8 @@ impl AlterTableBinder<'_, '_> {
         tree.numbered.iter().try_for_each(|numbered| self.number(position, numbered)).map(|()| true)
     }
 
-    /// A new column's default, if all rows get the same value. Otherwise the rows are written, which also reports any error.
+    /// A new column's default, if all rows get the same value. Otherwise the rows are written,
+    /// which also reports any error.
     fn constant_default(&self, column: &ColumnDef, tree: &ColumnTree) -> Option<ArrayRef> {
         let mut text = column.default.clone().filter(|_| {
             self.binder.context.catalog.codec >= eddyline_protocol::codec::ONLINE_CHANGES
@@ -388,7 +394,8 @@ impl AlterTableBinder<'_, '_> {
                 .settings
                 .get("allow_state_loss")
                 .is_some_and(|setting| setting == "on");
-        // Where a rewrite may be refused, `numeric` and `json` stay in the storage of earlier releases.
+        // Where a rewrite may be refused, `numeric` and `json` stay in the storage of earlier
+        // releases.
         let is_pinned = || {
             self.new.append_only
                 || self.new.spec.is_some()

@@ -28,7 +28,8 @@ impl AlterTableBinder<'_, '_> {
             (self.new.columns[*column].nullable, self.new.columns[*column].required) =
                 (false, false)
         });
-        // The row ID keeps its position, because constraints and indexes refer to columns by position.
+        // The row ID keeps its position, because constraints and indexes refer to columns by
+        // position.
         std::mem::replace(&mut self.new.key, key)
             .into_iter()
             .for_each(|row_id| self.new.columns[row_id].drop_as(row_id + 1));
@@ -37,7 +38,8 @@ impl AlterTableBinder<'_, '_> {
         self.rewrite("adding a primary key")
     }
 
-    /// As in PostgreSQL, this affects the foreign keys that exist, and only a superuser may change those.
+    /// As in PostgreSQL, this affects the foreign keys that exist, and only a superuser may change
+    /// those.
     pub(super) fn enable_foreign_keys(&mut self, are_enabled: bool) -> Result<()> {
         let catalog = self.binder.context.catalog;
         let has_keys = !self.new.rules.foreign_keys.is_empty()

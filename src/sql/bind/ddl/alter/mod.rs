@@ -1,7 +1,8 @@
 //! ALTER TABLE and ALTER SOURCE for columns and constraints.
 //!
-//! New columns are appended in storage and dropped ones stay as unnamed columns, so positions in stored rows and running jobs are stable.
-//! A view sees the columns and names from when it was created. Changing a type or the key rewrites the table.
+//! New columns are appended in storage and dropped ones stay as unnamed columns, so positions in
+//! stored rows and running jobs are stable. A view sees the columns and names from when it was
+//! created. Changing a type or the key rewrites the table.
 
 mod columns;
 mod constraints;
@@ -85,7 +86,8 @@ pub(crate) fn bind_alter(binder: &Binder<'_>, tree: &AlterTree) -> Result<BoundS
     altering.finish()
 }
 
-/// A source only gets new columns. Jobs that read it already keep the columns that they were planned with.
+/// A source only gets new columns. Jobs that read it already keep the columns that they were
+/// planned with.
 fn bind_source(binder: &Binder<'_>, tree: &AlterTree, old: &Relation) -> Result<BoundStatement> {
     if old.kind != RelationKind::Source {
         return Err(Error::user(
@@ -283,7 +285,8 @@ impl AlterTableBinder<'_, '_> {
             super::cdc::check_upgraded(self.binder)?;
         } else if self.new.spec.is_some() || self.new.time != Default::default() {
             return Err(Error::unsupported(format!(
-                "{what} is not supported in a table with a connector, a watermark or a retention period"
+                "{what} is not supported in a table with a connector, a watermark or a retention \
+                 period"
             ))
             .with_hint("Create another table, and INSERT INTO ... SELECT."));
         }
@@ -363,7 +366,8 @@ impl AlterTableBinder<'_, '_> {
             .collect())
     }
 
-    /// The steps that rewrite the table. Constraints on converted columns are bound and validated again.
+    /// The steps that rewrite the table. Constraints on converted columns are bound and validated
+    /// again.
     fn rewritten(&mut self) -> Result<Vec<DdlStep>> {
         let is_converted =
             |columns: &[usize]| columns.iter().any(|column| self.conversions.contains_key(column));
@@ -448,7 +452,8 @@ impl AlterTableBinder<'_, '_> {
             self.new.rules.distribution = None;
         }
         if self.new != **self.old || self.is_rewritten {
-            // Test frameworks switch foreign keys off and on all the time, which must not grow the definition.
+            // Test frameworks switch foreign keys off and on all the time, which must not grow the
+            // definition.
             let rules = eddyline_protocol::constraint::TableConstraints {
                 skips_foreign_keys: self.old.rules.skips_foreign_keys,
                 ..self.new.rules.clone()

@@ -1,4 +1,5 @@
-//! `ALTER TABLE` and `ALTER SOURCE ... SET` for the options of a watermark. The jobs that compute the watermark restart with them.
+//! `ALTER TABLE` and `ALTER SOURCE ... SET` for the options of a watermark. The jobs that compute
+//! the watermark restart with them.
 
 use crate::bind::Binder;
 use crate::bind::ddl::time;

@@ -1,4 +1,5 @@
-//! An object's definition in a canonical form: with today's names, and without the ALTER statements that led to it.
+//! An object's definition in a canonical form: with today's names, and without the ALTER statements
+//! that led to it.
 
 use super::tables::ColumnClause;
 use super::{literal, tokens};
@@ -33,7 +34,8 @@ pub struct ObjectDefinition {
     pub(super) watermark: Option<String>,
     /// The DISTRIBUTED BY clause, or empty.
     pub(super) distribution: String,
-    /// What follows the name and the columns. Of an index or a function, what follows CREATE. Of a secret, its value.
+    /// What follows the name and the columns. Of an index or a function, what follows CREATE. Of a
+    /// secret, its value.
     pub(super) body: String,
     /// The part of the body that is a query.
     pub(super) query: Option<String>,
@@ -113,7 +115,8 @@ impl ObjectDefinition {
         format!("{} {}", self.kind.to_uppercase(), self.name)
     }
 
-    /// The statement that starts with `verb`. `value` prints the value of an option, or with an empty name that of a secret.
+    /// The statement that starts with `verb`. `value` prints the value of an option, or with an
+    /// empty name that of a secret.
     pub(super) fn statement_with(
         &self,
         verb: &str,
@@ -180,7 +183,8 @@ impl DefinitionReader<'_> {
             && relation.index.as_ref().is_none_or(|index| index.details.constraint.is_none())
     }
 
-    /// The relations with a statement, each after those that it needs. The order depends only on their names.
+    /// The relations with a statement, each after those that it needs. The order depends only on
+    /// their names.
     pub fn relations(&self) -> Vec<Arc<Relation>> {
         use RelationKind as K;
         let kinds = [

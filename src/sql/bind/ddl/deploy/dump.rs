@@ -175,7 +175,8 @@ impl DumpWriter<'_> {
 }
 
 impl DefinitionReader<'_> {
-    /// The statements that create the schemas, secrets and connections that a user may use, and all that is in those schemas.
+    /// The statements that create the schemas, secrets and connections that a user may use, and all
+    /// that is in those schemas.
     pub fn dump(&self, user: &str) -> Result<Vec<String>> {
         let catalog = self.catalog;
         let may_use =

@@ -249,8 +249,14 @@ impl ApplyRequest {
                     .take(1)
                     .map(|(word, _)| word.to_string().to_uppercase())
                     .collect();
-                return Err(Error::unsupported(format!("{origin}: this {} statement cannot be applied", words.concat()))
-                    .with_hint("The files hold definitions, grants and comments. Write rows, rename and rescale with eddyline sql."));
+                return Err(Error::unsupported(format!(
+                    "{origin}: this {} statement cannot be applied",
+                    words.concat()
+                ))
+                .with_hint(
+                    "The files hold definitions, grants and comments. Write rows, rename and \
+                     rescale with eddyline sql.",
+                ));
             };
             Ok(FileStatement { origin, text: parsed.text, role })
         };

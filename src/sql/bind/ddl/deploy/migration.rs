@@ -125,7 +125,8 @@ impl ObjectDefinition {
         steps
     }
 
-    /// Takes from the old definition the credentials whose variables are not set, and whether it is paused.
+    /// Takes from the old definition the credentials whose variables are not set, and whether it is
+    /// paused.
     pub fn completed_by(&self, old: &ObjectDefinition) -> ObjectDefinition {
         let mut new = self.clone();
         for (options, stored) in
@@ -256,7 +257,8 @@ impl ObjectDefinition {
         kept.peek().is_none().then_some(steps)
     }
 
-    /// A CDC table follows upstream renames, so a file with the former name would add a column that nothing fills.
+    /// A CDC table follows upstream renames, so a file with the former name would add a column that
+    /// nothing fills.
     fn check_not_renamed(&self, old: &ObjectDefinition, name: &str) -> Result<()> {
         let columns = old
             .relation
@@ -411,7 +413,8 @@ impl ObjectDefinition {
 impl DefinitionReader<'_> {
     /// The definition that a wanted one is compared with.
     ///
-    /// If its text is unchanged and only a `*` stands for more columns today, a relation with state that cannot be recomputed stays as it is.
+    /// If its text is unchanged and only a `*` stands for more columns today, a relation with state
+    /// that cannot be recomputed stays as it is.
     pub fn compared(
         &self,
         existing: &Arc<Relation>,

@@ -1,7 +1,7 @@
 //! Pipelines as code: the catalog as SQL, and the statements that lead from one catalog to another.
 //!
-//! `request` is the APPLY statement, `files` sorts its statements, `definition` describes an object in a canonical form, `dump` prints
-//! those, and `migration` compares them.
+//! `request` is the APPLY statement, `files` sorts its statements, `definition` describes an object
+//! in a canonical form, `dump` prints those, and `migration` compares them.
 
 mod definition;
 mod dump;
@@ -23,7 +23,8 @@ fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
-/// The tokens of a text with their bytes, without white space and comments. They end at a lexical error.
+/// The tokens of a text with their bytes, without white space and comments. They end at a lexical
+/// error.
 pub(super) fn tokens(text: &str) -> Vec<(Token, Range<usize>)> {
     let positions = crate::parse::TextPositions::new(text);
     let mut all = Vec::new();

@@ -1,4 +1,5 @@
-//! `APPLY [DRY RUN] [PRUNE] [ALLOW STATE LOSS] FILES ('name' = 'text', ..) [VARIABLES ('name' = 'value', ..)]`.
+//! `APPLY [DRY RUN] [PRUNE] [ALLOW STATE LOSS] FILES ('name' = 'text', ..) [VARIABLES ('name' =
+//! 'value', ..)]`.
 
 use super::literal;
 use crate::parse::TokenCursor;

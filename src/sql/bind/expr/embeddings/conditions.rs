@@ -1,7 +1,7 @@
 //! The conditions under which SQL evaluates a model call.
 //!
-//! A call is computed ahead of the expression that contains it. Its text is therefore made NULL, which is never sent, wherever a CASE,
-//! COALESCE, AND or OR would have skipped the call.
+//! A call is computed ahead of the expression that contains it. Its text is therefore made NULL,
+//! which is never sent, wherever a CASE, COALESCE, AND or OR would have skipped the call.
 
 use super::as_call;
 use crate::bind::expr::short_circuits::{CallReplacer, ConditionalRewrite, all_in_order};
@@ -27,7 +27,8 @@ pub(super) fn plan_has_call(plan: &LogicalPlan) -> bool {
     is_found
 }
 
-/// Replaces the calls in an expression that is itself evaluated under some conditions. Conditions and texts have their own calls replaced.
+/// Replaces the calls in an expression that is itself evaluated under some conditions. Conditions
+/// and texts have their own calls replaced.
 pub(crate) fn replace_calls(
     expr: Expr,
     conditions: &[Expr],
@@ -50,7 +51,8 @@ pub(crate) fn replace_calls(
 pub(crate) struct ModelCalls(Vec<(Expr, Vec<Vec<Expr>>)>);
 
 impl ModelCalls {
-    /// The number of a call. Equal calls share one, unless the conditions read the result of a call, which has to be computed first.
+    /// The number of a call. Equal calls share one, unless the conditions read the result of a
+    /// call, which has to be computed first.
     pub fn add(&mut self, call: Expr, conditions: Vec<Expr>, reads_results: bool) -> usize {
         let is_covered =
             |uses: &[Vec<Expr>]| uses.iter().any(|known| conditions.starts_with(known));

@@ -1,7 +1,8 @@
-//! `(SELECT openai_embedding(options, text) FROM ...)` becomes `openai_embedding(options, (SELECT text FROM ...))` in a view's select list,
-//! and likewise `openai_chat()`.
+//! `(SELECT openai_embedding(options, text) FROM ...)` becomes `openai_embedding(options, (SELECT
+//! text FROM ...))` in a view's select list, and likewise `openai_chat()`.
 //!
-//! A subquery becomes a join, whose input has all rows. Above the join, the call sees only the rows that the subquery returns.
+//! A subquery becomes a join, whose input has all rows. Above the join, the call sees only the rows
+//! that the subquery returns.
 
 use super::as_call;
 use super::conditions::plan_has_call;
@@ -12,7 +13,8 @@ use eddyline_expr::casts::as_cast;
 use eddyline_expr::walk::{WalkPlan, WalkTree};
 use std::sync::Arc;
 
-/// The text of an expression that is a call, or a cast of one. Such an expression is NULL if its text is.
+/// The text of an expression that is a call, or a cast of one. Such an expression is NULL if its
+/// text is.
 fn text_of(expr: &mut Expr) -> Option<&mut Expr> {
     let (is_call, is_cast) = (as_call(expr).is_some(), as_cast(expr).is_some());
     match expr {

@@ -1,4 +1,5 @@
-//! A block as inputs, conditions, order and limit, with every expression over the inputs' own columns.
+//! A block as inputs, conditions, order and limit, with every expression over the inputs' own
+//! columns.
 
 use super::{DirectPlanner, ParameterScope, plans};
 use arrow::datatypes::DataType;
@@ -15,7 +16,8 @@ use eddyline_protocol::Relation;
 use std::sync::Arc;
 
 const MAX_INPUTS: usize = 12;
-/// Maximum expression size, excluding IN lists. Expressions are evaluated on a thread with a normal stack.
+/// Maximum expression size, excluding IN lists. Expressions are evaluated on a thread with a normal
+/// stack.
 const MAX_NODES: usize = 200;
 
 /// An input's number in its block, and a column's position in it.
@@ -76,7 +78,8 @@ pub(super) fn rewritten(
     Some(done.ok()?.data)
 }
 
-/// Whether an expression is small, and has the same value whenever a statement computes it from one row.
+/// Whether an expression is small, and has the same value whenever a statement computes it from one
+/// row.
 fn is_plain(expr: &Expr) -> bool {
     let mut budget = 0..MAX_NODES;
     !expr.has(|part| match part {
@@ -165,7 +168,8 @@ enum AllowedClauses {
     Rows,
 }
 
-/// Whether a plan only filters and renames one relation. Then all its columns are NULL in a LEFT JOIN without a match.
+/// Whether a plan only filters and renames one relation. Then all its columns are NULL in a LEFT
+/// JOIN without a match.
 fn is_single_relation(plan: &LogicalPlan) -> bool {
     let is_column = |expr: &Expr| {
         matches!(expr, Expr::Column(_))

@@ -1,7 +1,8 @@
 //! Finds the [`DirectPlan`] of a query whose subqueries are still in place.
 //!
-//! `flat` brings a select-project-join block into normal form, `paths` finds the keys that can read each of its relations, `select` orders the joins,
-//! and `operators` plans what lies between blocks.
+//! `flat` brings a select-project-join block into normal form, `paths` finds the keys that can read
+//! each of its relations, `select` orders the joins, and `operators` plans what lies between
+//! blocks.
 
 mod flat;
 mod guards;
@@ -22,7 +23,8 @@ use eddyline_protocol::Catalog;
 use eddyline_types::ObjectId;
 use std::sync::Arc;
 
-/// Plan nodes that are visited before planning gives up, and blocks that may nest. A plan runs on a thread with a normal stack.
+/// Plan nodes that are visited before planning gives up, and blocks that may nest. A plan runs on a
+/// thread with a normal stack.
 const MAX_STEPS: usize = 500;
 const MAX_DEPTH: usize = 10;
 
@@ -92,7 +94,8 @@ impl ParameterScope {
 }
 
 impl DirectPlanner<'_> {
-    /// Plans `output` over a plan's rows. The caller drops the rows that fail `pushed`, so they may be left out.
+    /// Plans `output` over a plan's rows. The caller drops the rows that fail `pushed`, so they may
+    /// be left out.
     fn block(
         &mut self,
         plan: &LogicalPlan,

@@ -1,4 +1,5 @@
-//! The operators between blocks: aggregates, windows, unnest, UNION ALL and VALUES. Each one's input is a block that computes its operands.
+//! The operators between blocks: aggregates, windows, unnest, UNION ALL and VALUES. Each one's
+//! input is a block that computes its operands.
 
 use super::flat::rewritten;
 use super::{DirectPlanner, ParameterScope, plans};
@@ -43,7 +44,8 @@ fn columns_at(plan: &LogicalPlan, positions: &[usize]) -> Vec<Expr> {
     positions.iter().map(|at| column_at(plan, *at)).collect()
 }
 
-/// The conditions on an operator's output that can be applied to its input. `below` gives the value of a column that it passes through.
+/// The conditions on an operator's output that can be applied to its input. `below` gives the value
+/// of a column that it passes through.
 fn pushed_below(
     pushed: &[Expr],
     output: &DFSchema,
@@ -59,7 +61,8 @@ fn pushed_below(
     pushed.iter().filter_map(|condition| rewritten(condition, &mut replace)).collect()
 }
 
-/// The calls over positions in `operands`, to which their arguments are added. Constants stay, since some functions require them.
+/// The calls over positions in `operands`, to which their arguments are added. Constants stay,
+/// since some functions require them.
 fn over_operands(calls: &[Expr], operands: &mut Vec<Expr>) -> Option<Vec<Expr>> {
     let mut lift = |argument: Expr| {
         if argument.as_literal().is_some() {
@@ -88,7 +91,8 @@ fn as_input(select: DirectSelect) -> Option<(Box<DirectNode>, DFSchema)> {
 }
 
 impl DirectPlanner<'_> {
-    /// Plans a derived input that gives at least the `wanted` columns. For `pushed`, see [`DirectPlanner::block`].
+    /// Plans a derived input that gives at least the `wanted` columns. For `pushed`, see
+    /// [`DirectPlanner::block`].
     pub(super) fn operator(
         &mut self,
         plan: &LogicalPlan,
@@ -169,7 +173,8 @@ impl DirectPlanner<'_> {
         {
             return None;
         }
-        // Without keys there is a row even for no input, but every pushed condition reads a column, so none passes.
+        // Without keys there is a row even for no input, but every pushed condition reads a column,
+        // so none passes.
         let pushed = pushed_below(pushed, plan.schema(), &|at| keys.get(at).cloned());
         let mut operands = keys.to_vec();
         let calls = over_operands(calls, &mut operands)?;

@@ -1,4 +1,5 @@
-//! Access paths: which conditions the key of a relation or an index can answer, and what reading by it costs.
+//! Access paths: which conditions the key of a relation or an index can answer, and what reading by
+//! it costs.
 
 use super::flat::{FlatQuery, FlatSubquery, SUBQUERIES, own_column, place_of, rewritten};
 use arrow::datatypes::DataType;
@@ -84,7 +85,8 @@ fn is_signed(of: &DataType) -> bool {
     matches!(of, DataType::Int16 | DataType::Int32 | DataType::Int64)
 }
 
-/// Equal intervals and JSON numbers can differ as keys: '1 day' and '24 hours', 1 and 1.0. Operators compare those through a function.
+/// Equal intervals and JSON numbers can differ as keys: '1 day' and '24 hours', 1 and 1.0.
+/// Operators compare those through a function.
 fn has_one_key_per_value(of: &DataType) -> bool {
     !matches!(of, DataType::Interval(_) | DataType::LargeBinary | DataType::Utf8View)
 }
@@ -125,7 +127,8 @@ impl<'q> PathFinder<'_, 'q> {
             Expr::BinaryExpr(BinaryExpr { op: Or, .. }) => {
                 let terms = split_binary(condition, Or);
                 let fixed = |term: &'q Expr| split_conjunction(term).into_iter().find_map(equal);
-                // A parameter rounded to a decimal column's scale, which is NULL if it is too large. The run then falls back.
+                // A parameter rounded to a decimal column's scale, which is NULL if it is too
+                // large. The run then falls back.
                 if let [test, Expr::IsNull(rounded)] = terms[..]
                     && key.1.is_decimal()
                     && is_constant(rounded)
@@ -235,7 +238,8 @@ impl<'q> PathFinder<'_, 'q> {
             })
     }
 
-    /// The key of the relation or of an index; `None` if the index may lack rows that the query needs.
+    /// The key of the relation or of an index; `None` if the index may lack rows that the query
+    /// needs.
     fn key(
         &self,
         table: &Relation,
@@ -335,7 +339,8 @@ impl<'q> PathFinder<'_, 'q> {
         key.is(expr) || self.query.conditions.iter().any(equates)
     }
 
-    /// For average values, since the plan serves any parameters. `None` for an index of expressions, or a partial one.
+    /// For average values, since the plan serves any parameters. `None` for an index of
+    /// expressions, or a partial one.
     fn estimated_rows(
         &self,
         table: &Relation,
@@ -441,7 +446,8 @@ impl<'q> PathFinder<'_, 'q> {
         self.placed.is_empty() && self.branch.is_none() && self.query.inputs[self.input].1.is_none()
     }
 
-    /// Whether a key must be scanned backwards for the query's order; `None` if it cannot provide that order.
+    /// Whether a key must be scanned backwards for the query's order; `None` if it cannot provide
+    /// that order.
     fn direction(
         &self,
         key: &[KeyValue<'_>],
@@ -467,7 +473,8 @@ impl<'q> PathFinder<'_, 'q> {
             .then_some(is_reversed)
     }
 
-    /// A vector index and the vector, if the query wants the first rows by their distance from it. Rows without a distance must come last.
+    /// A vector index and the vector, if the query wants the first rows by their distance from it.
+    /// Rows without a distance must come last.
     pub fn nearest(&self, table: &Relation) -> Option<(&'q Relation, &'q Expr)> {
         let order = self.query.order.first().filter(|key| {
             key.asc && !key.nulls_first && self.query.limit[1].is_some() && self.is_driving()

@@ -1,4 +1,5 @@
-//! Plans one block: orders its inputs by the cost of their access paths, and applies each condition as soon as its columns are read.
+//! Plans one block: orders its inputs by the cost of their access paths, and applies each condition
+//! as soon as its columns are read.
 
 use super::flat::{
     ColumnPlace, Correlation, FlatInput, FlatQuery, FlatSubquery, SUBQUERIES, own_column, place_of,
@@ -535,7 +536,8 @@ impl<'q> BlockBuilder<'q> {
         (of == sides[1].data_type() && !of.is_floating() && !of.is_nested()).then_some(sides)
     }
 
-    /// Plans a derived input, and returns the positions of its columns too. The other inputs' columns in `pushed` become its arguments.
+    /// Plans a derived input, and returns the positions of its columns too. The other inputs'
+    /// columns in `pushed` become its arguments.
     fn derived(
         &self,
         planner: &mut DirectPlanner<'_>,
