@@ -1,4 +1,6 @@
-"""The fixtures of all Python tests. `run.py` runs the tests, and `selection.py` applies their markers."""
+"""The fixtures of all Python tests. `run.py` runs the tests, and `selection.py` applies
+their markers.
+"""
 
 import importlib
 
@@ -89,14 +91,22 @@ def pgvector_server(request):
 
 @pytest.fixture(scope="module")
 def mysql_server(request):
-    return start_for_fixture(request, MySql, innodb_flush_log_at_trx_commit=2, sync_binlog=0)
+    return start_for_fixture(
+        request, MySql, innodb_flush_log_at_trx_commit=2, sync_binlog=0
+    )
 
 
 @pytest.fixture
 def postgres(postgres_server):
     """A new database, and no replication slots of earlier tests."""
     drop = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE NOT active"
-    until(lambda: postgres_server.run(drop) or postgres_server.value("SELECT count(*) FROM pg_replication_slots"), "0")
+    until(
+        lambda: (
+            postgres_server.run(drop)
+            or postgres_server.value("SELECT count(*) FROM pg_replication_slots")
+        ),
+        "0",
+    )
     postgres_server.use(unique_name("test"))
     return postgres_server
 
@@ -116,7 +126,9 @@ def mysql(mysql_server):
 
 @pytest.fixture(scope="module")
 def mariadb_server(request):
-    return start_for_fixture(request, MariaDb, innodb_flush_log_at_trx_commit=2, sync_binlog=0)
+    return start_for_fixture(
+        request, MariaDb, innodb_flush_log_at_trx_commit=2, sync_binlog=0
+    )
 
 
 @pytest.fixture
@@ -125,7 +137,9 @@ def mariadb(mariadb_server):
     return mariadb_server
 
 
-@pytest.fixture(params=["postgres", "mysql", pytest.param("mariadb", marks=pytest.mark.nightly)])
+@pytest.fixture(
+    params=["postgres", "mysql", pytest.param("mariadb", marks=pytest.mark.nightly)]
+)
 def database(request):
     return request.getfixturevalue(request.param)
 

@@ -1,4 +1,6 @@
-"""Installs the pinned packages of `tests/requirements` into cached environments in Cargo's target directory."""
+"""Installs the pinned packages of `tests/requirements` into cached environments in
+Cargo's target directory.
+"""
 
 import fcntl
 import os
@@ -25,7 +27,9 @@ class InstallError(Exception):
 
 
 def install(home: Path, contents: str, commands: Sequence[Command]) -> Path:
-    """Runs the commands that fill `home`: once for all processes, and again when `contents` changes."""
+    """Runs the commands that fill `home`: once for all processes, and again when
+    `contents` changes.
+    """
     home.parent.mkdir(parents=True, exist_ok=True)
     stamp = home / "installed"
     with open(f"{home}.lock", "w") as lock:
@@ -33,12 +37,20 @@ def install(home: Path, contents: str, commands: Sequence[Command]) -> Path:
         if stamp.exists() and stamp.read_text() == contents:
             return home
         if not shutil.which(commands[0][0]):
-            raise InstallError(f"cannot install {home.name}: {commands[0][0]} is missing")
+            raise InstallError(
+                f"cannot install {home.name}: {commands[0][0]} is missing"
+            )
         print(f"installing {home}", file=sys.stderr, flush=True)
         for attempt in range(ATTEMPTS):
             time.sleep(5 * attempt)
             shutil.rmtree(home, ignore_errors=True)
-            if all(subprocess.run(command, stdout=subprocess.DEVNULL, check=False).returncode == 0 for command in commands):
+            if all(
+                subprocess.run(
+                    command, stdout=subprocess.DEVNULL, check=False
+                ).returncode
+                == 0
+                for command in commands
+            ):
                 stamp.write_text(contents)
                 return home
     raise InstallError(f"cannot install {home.name}: {ATTEMPTS} attempts failed")
@@ -59,16 +71,36 @@ def python_environment(name: str, without_dependencies: Sequence[str] = ()) -> P
     """The virtual environment for `requirements/NAME.txt`."""
     home = CACHE / f"python-{name}"
     packages = requirements(f"{name}.txt")
-    pip: Command = [home / "bin/python", "-m", "pip", "install", "--quiet", "--no-compile"]
+    pip: Command = [
+        home / "bin/python",
+        "-m",
+        "pip",
+        "install",
+        "--quiet",
+        "--no-compile",
+    ]
     commands: list[Command] = [[sys.executable, "-m", "venv", home], [*pip, *packages]]
     if without_dependencies:
         commands.append([*pip, "--no-deps", *without_dependencies])
-    return install(home, "\n".join([sys.version, str(home), *packages, *without_dependencies]), commands)
+    return install(
+        home,
+        "\n".join([sys.version, str(home), *packages, *without_dependencies]),
+        commands,
+    )
 
 
 def node_modules(name: str) -> Path:
     """The `node_modules` folder for `requirements/NAME.npm`."""
     home = CACHE / f"node-{name}"
     packages = requirements(f"{name}.npm")
-    npm: Command = ["npm", "install", "--loglevel=error", "--no-fund", "--no-audit", "--ignore-scripts", "--prefix", home]
+    npm: Command = [
+        "npm",
+        "install",
+        "--loglevel=error",
+        "--no-fund",
+        "--no-audit",
+        "--ignore-scripts",
+        "--prefix",
+        home,
+    ]
     return install(home, "\n".join(packages), [[*npm, *packages]]) / "node_modules"

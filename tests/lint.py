@@ -10,27 +10,85 @@ from environments import IS_CI, ROOT, TESTS, Command, node_modules, python_envir
 def typescript() -> Command:
     """Checks the files that have `// @ts-check`."""
     modules = node_modules("lint")
-    options = {"allowJs": True, "noEmit": True, "strict": True, "skipLibCheck": True, "target": "es2024", "module": "preserve"}
+    options = {
+        "allowJs": True,
+        "noEmit": True,
+        "strict": True,
+        "skipLibCheck": True,
+        "target": "es2024",
+        "module": "preserve",
+    }
     options["paths"] = {"*": [f"{node_modules('console_libraries')}/*"]}
     project = modules.with_name("tsconfig.json")
-    project.write_text(json.dumps({"compilerOptions": options, "include": [f"{ROOT}/src/http/console/*.js", f"{ROOT}/clients/javascript/*"]}))
+    project.write_text(
+        json.dumps(
+            {
+                "compilerOptions": options,
+                "include": [
+                    f"{ROOT}/src/http/console/*.js",
+                    f"{ROOT}/clients/javascript/*",
+                ],
+            }
+        )
+    )
     return [modules / ".bin/tsc", "--project", project]
 
 
 def linters() -> dict[str, Command]:
     # Only Feast's annotations are read.
     home = python_environment("lint", without_dependencies=["feast==0.68.0"])
-    mypy: Command = [home / "bin/mypy", "--strict", "--no-error-summary", "--cache-dir", home / "cache"]
+    mypy: Command = [
+        home / "bin/mypy",
+        "--strict",
+        "--no-error-summary",
+        "--cache-dir",
+        home / "cache",
+    ]
     commands: dict[str, Command] = {
-        "ruff": [home / "bin/ruff", "check", "--quiet", "--no-cache", "--config", "ruff.toml", "."],
-        "shellcheck": [home / "bin/shellcheck", ".ci/run", *sorted(TESTS.rglob("*.sh"))],
-        "mypy": [*mypy, "clients/python/eddyline_feast", "tests/run.py", "tests/bundle_console.py"],
+        "ruff": [
+            home / "bin/ruff",
+            "check",
+            "--quiet",
+            "--no-cache",
+            "--config",
+            "ruff.toml",
+            ".",
+        ],
+        "shellcheck": [
+            home / "bin/shellcheck",
+            ".ci/run",
+            *sorted(TESTS.rglob("*.sh")),
+        ],
+        "mypy": [
+            *mypy,
+            "clients/python/eddyline_feast",
+            "tests/run.py",
+            "tests/bundle_console.py",
+        ],
         # The libraries of the example's model are large, and most have no annotations.
-        "mypy on examples": [*mypy, "--ignore-missing-imports", "examples/retrieval", "examples/fraud", "src/udf/python"],
+        "mypy on examples": [
+            *mypy,
+            "--ignore-missing-imports",
+            "examples/retrieval",
+            "examples/fraud",
+            "src/udf/python",
+        ],
     }
     if shutil.which("npm") or IS_CI:
-        folders = ["src/http/console", "src/udf/javascript", "clients/javascript", "tests/console", "tests/rest"]
-        commands["oxlint"] = [node_modules("lint") / ".bin/oxlint", "--deny-warnings", "--config", ".oxlintrc.json", *folders]
+        folders = [
+            "src/http/console",
+            "src/udf/javascript",
+            "clients/javascript",
+            "tests/console",
+            "tests/rest",
+        ]
+        commands["oxlint"] = [
+            node_modules("lint") / ".bin/oxlint",
+            "--deny-warnings",
+            "--config",
+            ".oxlintrc.json",
+            *folders,
+        ]
         commands["tsc"] = typescript()
     else:
         print("skipped: oxlint and tsc (npm is not installed)", flush=True)

@@ -18,7 +18,9 @@ def main() -> None:
     payments = 1 + random.poisson(numpy.where(is_fraud, 4.0, 0.5))
     countries = 1 + random.binomial(payments - 1, numpy.where(is_fraud, 0.5, 0.02))
     features = numpy.column_stack([amount, payments, amount * payments, countries])
-    model = make_pipeline(StandardScaler(), LogisticRegression()).fit(features, is_fraud)
+    model = make_pipeline(StandardScaler(), LogisticRegression()).fit(
+        features, is_fraud
+    )
     Path(sys.argv[1]).write_bytes(pickle.dumps(model))
 
 

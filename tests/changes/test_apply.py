@@ -42,7 +42,11 @@ PIPELINE = {
 
 def cli(url, *arguments, succeeds=True):
     done = subprocess.run(
-        [os.environ["TESTED_PROGRAM"], *arguments, "--url", url], capture_output=True, text=True, timeout=TIMEOUT, check=False
+        [os.environ["TESTED_PROGRAM"], *arguments, "--url", url],
+        capture_output=True,
+        text=True,
+        timeout=TIMEOUT,
+        check=False,
     )
     assert (done.returncode == 0) == succeeds, done.stderr
     return done.stdout if succeeds else done.stderr
@@ -53,7 +57,11 @@ def apply(server, files, **options):
     response = server.post("/v1/apply", json.dumps({"files": files} | options)).json()
     if "error" in response:
         return response["error"]["message"]
-    return [f"{row['action']} {row['name'].removeprefix('public.')}" for row in response["rows"] if row["action"] != "keep"]
+    return [
+        f"{row['action']} {row['name'].removeprefix('public.')}"
+        for row in response["rows"]
+        if row["action"] != "keep"
+    ]
 
 
 def edited(*pairs):
@@ -67,13 +75,19 @@ def edited(*pairs):
 def assert_round_trip(server, tmp_path):
     dump, file = cli(server.url, "dump"), tmp_path / "dump.sql"
     print(dump)
-    assert "hush" not in dump and requests.get(f"{server.http}/v1/definitions", timeout=TIMEOUT).text == dump
+    assert (
+        "hush" not in dump
+        and requests.get(f"{server.http}/v1/definitions", timeout=TIMEOUT).text == dump
+    )
     file.write_text(dump)
     assert cli(server.url, "apply", file, "--prune").endswith("No changes.\n")
     server.kill()
     empty = Server(tmp_path / "empty")
     assert "is not set" in cli(empty.url, "apply", file, succeeds=False)
-    variables = [f"-v{name}={'http://u:hush@127.0.0.1:9/' if name.endswith('url') else 'hush'}" for name in re.findall(r":'(\w+)'", dump)]
+    variables = [
+        f"-v{name}={'http://u:hush@127.0.0.1:9/' if name.endswith('url') else 'hush'}"
+        for name in re.findall(r":'(\w+)'", dump)
+    ]
     assert "hush" not in cli(empty.url, "apply", file, "--dry-run", *variables)
     cli(empty.url, "apply", file, *variables)
     assert cli(empty.url, "dump") == dump
@@ -101,28 +115,52 @@ def test_the_examples_are_dumped_and_applied(server, broker, tmp_path, folder):
         postgres.run(*setup)
     broker.topic(name="purchases")
     for example in ROOT.glob("examples/*/*.sql"):
-        (folder / example.name).write_text(example.read_text().replace("{{kafka}}", f"127.0.0.1:{broker.port}"))
-    variables = [f"-v{prefix}{pair}" for prefix in ["", "shop_", "reporting_"] for pair in ["host=127.0.0.1", f"port={postgres.port}"]]
-    variables += ["-vuser=root", "-vpassword=hush", f"-vbrokers=127.0.0.1:{broker.port}", f"-vmodel_url={Model(384).url}", f"-vwarehouse={tmp_path}/lake"]
+        (folder / example.name).write_text(
+            example.read_text().replace("{{kafka}}", f"127.0.0.1:{broker.port}")
+        )
+    variables = [
+        f"-v{prefix}{pair}"
+        for prefix in ["", "shop_", "reporting_"]
+        for pair in ["host=127.0.0.1", f"port={postgres.port}"]
+    ]
+    variables += [
+        "-vuser=root",
+        "-vpassword=hush",
+        f"-vbrokers=127.0.0.1:{broker.port}",
+        f"-vmodel_url={Model(384).url}",
+        f"-vwarehouse={tmp_path}/lake",
+    ]
     cli(server.url, "apply", folder, *variables)
     assert cli(server.url, "apply", folder, *variables).endswith("No changes.\n")
-    assert_round_trip(server, tmp_path).expect("SELECT count(embedding) FROM passages", [("3",)])
+    assert_round_trip(server, tmp_path).expect(
+        "SELECT count(embedding) FROM passages", [("3",)]
+    )
 
 
 @pytest.mark.cluster_sample
 def test_only_the_difference_is_made(server):
     assert len(apply(server, PIPELINE)) == 5
-    server.run("INSERT INTO items VALUES (1, 10); FLUSH", "CREATE ROLE reader; GRANT SELECT ON listed TO reader")
-    assert apply(server, edited(("SELECT id, price", "select /* same */ ID,\\n price"))) == []
+    server.run(
+        "INSERT INTO items VALUES (1, 10); FLUSH",
+        "CREATE ROLE reader; GRANT SELECT ON listed TO reader",
+    )
+    assert (
+        apply(server, edited(("SELECT id, price", "select /* same */ ID,\\n price")))
+        == []
+    )
     files = edited(
         ("note text", "note text, tax int DEFAULT 2"),
         ("id, price FROM", "id, price + tax AS price, note FROM"),
         ("sum(price)", "sum(price), count(note)"),
     )
     plan = apply(server, files, dry_run=True)
-    assert {"alter items", "replace listed", "replace total"} <= set(plan) and server.rows("SELECT * FROM total") == [("10",)]
+    assert {"alter items", "replace listed", "replace total"} <= set(
+        plan
+    ) and server.rows("SELECT * FROM total") == [("10",)]
     assert apply(server, files) == plan and apply(server, files) == []
-    assert server.rows("SELECT *, has_table_privilege('reader', 'listed', 'SELECT') FROM total") == [("12", "0", "t")]
+    assert server.rows(
+        "SELECT *, has_table_privilege('reader', 'listed', 'SELECT') FROM total"
+    ) == [("12", "0", "t")]
     assert server.rows("SELECT price FROM versions ORDER BY 1") == [("10",), ("12",)]
     assert "skip items" in apply(server, PIPELINE)
     assert apply(server, PIPELINE, prune=True) == ["drop items"]
@@ -134,51 +172,87 @@ def test_nothing_is_lost_without_a_flag(server):
     server.run("INSERT INTO items VALUES (1, 10)")
     before = cli(server.url, "dump")
     for files, message in [
-        (edited(("id, price FROM", "id, price::numeric FROM")), "would lose state of materialized view public.versions"),
-        (edited(("SELECT *", "SELECT id")), "would lose state of materialized view public.versions"),
+        (
+            edited(("id, price FROM", "id, price::numeric FROM")),
+            "would lose state of materialized view public.versions",
+        ),
+        (
+            edited(("SELECT *", "SELECT id")),
+            "would lose state of materialized view public.versions",
+        ),
         (edited(("price int", "price real")), "would lose state of table public.items"),
         (edited(("id int", "id serial")), "could repeat the values"),
-        (edited(("FROM items", "FROM itms")), 'b.sql:1: relation "itms" does not exist'),
+        (
+            edited(("FROM items", "FROM itms")),
+            'b.sql:1: relation "itms" does not exist',
+        ),
         (edited(("SELECT *", "SELEC *")), "a.sql:2: syntax error"),
         (edited(("note text", "note text NOT NULL, more int")), "contains null values"),
-        (PIPELINE | {"d.sql": "DELETE FROM items"}, "DELETE statement cannot be applied"),
-        (PIPELINE | {"d.sql": "CREATE TABLE IF NOT EXISTS items (id int)"}, "also defined at c.sql:1"),
+        (
+            PIPELINE | {"d.sql": "DELETE FROM items"},
+            "DELETE statement cannot be applied",
+        ),
+        (
+            PIPELINE | {"d.sql": "CREATE TABLE IF NOT EXISTS items (id int)"},
+            "also defined at c.sql:1",
+        ),
         (PIPELINE | {"a.sql": ""}, "skip versions"),
     ]:
         assert message in apply(server, files)
         assert cli(server.url, "dump") == before
-    assert "rebuild versions" in apply(server, edited(("price int", "price numeric")), allow_state_loss=True)
-    assert "drop versions" in apply(server, PIPELINE | {"a.sql": ""}, prune=True, allow_state_loss=True)
+    assert "rebuild versions" in apply(
+        server, edited(("price int", "price numeric")), allow_state_loss=True
+    )
+    assert "drop versions" in apply(
+        server, PIPELINE | {"a.sql": ""}, prune=True, allow_state_loss=True
+    )
 
 
 @pytest.mark.parametrize("key", ["serial", "int GENERATED ALWAYS AS IDENTITY"])
 def test_a_rename_keeps_the_sequence_and_the_history(server, key):
     text = f"CREATE TABLE old (id {key} PRIMARY KEY, v int); CREATE MATERIALIZED VIEW m AS SELECT id, v w FROM history(old)"
     apply(server, {"a": text})
-    server.run("INSERT INTO old (v) VALUES (1)", "UPDATE old SET v = 2", "ALTER TABLE old RENAME TO new")
-    assert apply(server, {"a": text.replace("old", "new").replace("v w", "v AS w")}) == ["alter new_id_seq"]
+    server.run(
+        "INSERT INTO old (v) VALUES (1)",
+        "UPDATE old SET v = 2",
+        "ALTER TABLE old RENAME TO new",
+    )
+    assert apply(
+        server, {"a": text.replace("old", "new").replace("v w", "v AS w")}
+    ) == ["alter new_id_seq"]
     server.run("INSERT INTO new (v) VALUES (3); FLUSH")
     assert server.rows("SELECT count(DISTINCT id), count(*) FROM m") == [("2", "3")]
     assert server.post("/v1/apply?dry_run=true", '{"files": {}}').status_code == 400
 
 
 def test_pg_dump_restores_a_key_under_a_history(server):
-    server.run("CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)", "CREATE MATERIALIZED VIEW m AS SELECT * FROM history(t)")
+    server.run(
+        "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)",
+        "CREATE MATERIALIZED VIEW m AS SELECT * FROM history(t)",
+    )
     url, dump = new_database(server), subprocess.check_output(["pg_dump", server.url])
     subprocess.run(["psql", url, "-vON_ERROR_STOP=1"], input=dump, check=True)
     assert b"REVOKE USAGE" not in dump and "PRIMARY KEY" in cli(url, "dump")
 
 
 def test_an_ordinary_user_applies_files_as_editors_save_them(server, folder):
-    server.run("CREATE USER ci; CREATE SCHEMA ci AUTHORIZATION ci; CREATE SECRET key AS 'hush'")
+    server.run(
+        "CREATE USER ci; CREATE SCHEMA ci AUTHORIZATION ci; CREATE SECRET key AS 'hush'"
+    )
     url = server.url.replace("root@", "ci@")
     for number, encoding in enumerate(["utf-8", "utf-8-sig", "utf-16"]):
         for name, text in PIPELINE.items():
-            (folder / name).write_text(f"-- é\n{text}\n", encoding, newline="\r\n" if number else "\n")
-        assert cli(url, "apply", folder).endswith("No changes.\n" if number else "Changes: 5.\n")
+            (folder / name).write_text(
+                f"-- é\n{text}\n", encoding, newline="\r\n" if number else "\n"
+            )
+        assert cli(url, "apply", folder).endswith(
+            "No changes.\n" if number else "Changes: 5.\n"
+        )
     assert server.rows("SELECT * FROM ci.total") == [(None,)]
     (folder / "a.sql").write_text("-- é", "latin-1")
-    assert "a.sql: the file is not text in UTF-8" in cli(url, "apply", folder, succeeds=False)
+    assert "a.sql: the file is not text in UTF-8" in cli(
+        url, "apply", folder, succeeds=False
+    )
     server.run("GRANT CREATE ON DATABASE dev TO ci")
     (folder / "a.sql").write_text("CREATE SECRET key AS 'hush'")
     assert "must be owner" in cli(url, "apply", folder, "--dry-run", succeeds=False)
@@ -187,11 +261,21 @@ def test_an_ordinary_user_applies_files_as_editors_save_them(server, folder):
 @pytest.mark.cluster_nightly
 @pytest.mark.full
 def test_pg_dump_runs_beside_sources(server):
-    server.run(EVERYTHING, "CREATE MATERIALIZED VIEW counted AS SELECT count(*) FROM numbers")
+    server.run(
+        EVERYTHING, "CREATE MATERIALIZED VIEW counted AS SELECT count(*) FROM numbers"
+    )
     # A new sink creates the table for its position, which a snapshot from before cannot read.
     server.run("INSERT INTO staff (name) VALUES ('a')")
     server.expect("SELECT * FROM copy", [("1", "A")])
     for options, has_log in [([], True), (["-t", "log"], True), (["-T", "log"], False)]:
-        dump = subprocess.run(["pg_dump", server.url, *options], stdout=subprocess.PIPE, text=True, check=True).stdout
+        dump = subprocess.run(
+            ["pg_dump", server.url, *options],
+            stdout=subprocess.PIPE,
+            text=True,
+            check=True,
+        ).stdout
         assert ("CREATE TABLE public.log" in dump) == has_log
-    assert all(server.rows(f"SHOW {what}") for what in ["CONNECTIONS", "SECRETS", "INDEXES FROM staff"])
+    assert all(
+        server.rows(f"SHOW {what}")
+        for what in ["CONNECTIONS", "SECRETS", "INDEXES FROM staff"]
+    )

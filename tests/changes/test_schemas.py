@@ -39,16 +39,34 @@ def test_objects_keep_their_meaning(postgres, server):
         SELECT 0::c.size""",
     )
     server.restart()
-    agree(postgres, server, [PLACES, "SELECT * FROM c.v", "SELECT * FROM a.v", "ALTER TABLE b.t ALTER n TYPE bigint", "SELECT * FROM c.v"])
-    assert server.rows("SELECT * FROM c.total") == postgres.rows("SELECT count(*) FROM b.t")
+    agree(
+        postgres,
+        server,
+        [
+            PLACES,
+            "SELECT * FROM c.v",
+            "SELECT * FROM a.v",
+            "ALTER TABLE b.t ALTER n TYPE bigint",
+            "SELECT * FROM c.v",
+        ],
+    )
+    assert server.rows("SELECT * FROM c.total") == postgres.rows(
+        "SELECT count(*) FROM b.t"
+    )
     dump = cli(server.url, "dump")
     assert "a." not in dump
     assert apply(server, {"all.sql": dump}) == []
 
 
 def test_privileges_move_and_functions_stay_whole(server):
-    server.run("CREATE SCHEMA a", "CREATE ROLE reader", "GRANT USAGE ON SCHEMA a TO reader")
-    server.run("ALTER DEFAULT PRIVILEGES IN SCHEMA a GRANT SELECT ON TABLES TO reader", "ALTER SCHEMA a RENAME TO b", "CREATE TABLE b.t (n int)")
+    server.run(
+        "CREATE SCHEMA a", "CREATE ROLE reader", "GRANT USAGE ON SCHEMA a TO reader"
+    )
+    server.run(
+        "ALTER DEFAULT PRIVILEGES IN SCHEMA a GRANT SELECT ON TABLES TO reader",
+        "ALTER SCHEMA a RENAME TO b",
+        "CREATE TABLE b.t (n int)",
+    )
     server.run("CREATE FUNCTION f() RETURNS int LANGUAGE sql AS 'SELECT n FROM b.t'")
     assert server.refusal("ALTER SCHEMA b RENAME TO c")[0] == "2BP01"
     server.run("SET ROLE reader")
@@ -57,6 +75,27 @@ def test_privileges_move_and_functions_stay_whole(server):
 
 
 def test_a_role_is_assumed_in_the_transaction_that_creates_it(postgres, server):
-    agree(postgres, server, ["BEGIN", "CREATE ROLE fresh", "SET ROLE fresh", "SELECT current_user", "ROLLBACK", "SELECT current_user = session_user"])
+    agree(
+        postgres,
+        server,
+        [
+            "BEGIN",
+            "CREATE ROLE fresh",
+            "SET ROLE fresh",
+            "SELECT current_user",
+            "ROLLBACK",
+            "SELECT current_user = session_user",
+        ],
+    )
     assert server.refusal("SET ROLE fresh")[0] == "42704"
-    agree(postgres, server, ["CREATE ROLE fresh; SET ROLE fresh", "SELECT current_user", "CREATE ROLE other", "RESET ROLE", "DROP ROLE fresh"])
+    agree(
+        postgres,
+        server,
+        [
+            "CREATE ROLE fresh; SET ROLE fresh",
+            "SELECT current_user",
+            "CREATE ROLE other",
+            "RESET ROLE",
+            "DROP ROLE fresh",
+        ],
+    )

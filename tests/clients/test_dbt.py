@@ -12,5 +12,11 @@ pytestmark = pytest.mark.nightly
 
 @pytest.mark.parametrize("project", ["dbt", "dbt_risingwave"])
 def test_project_builds_and_passes_its_tests(server, project, tmp_path):
-    variables = {"DBT_VENV": python_environment(project), "DBT_SEND_ANONYMOUS_USAGE_STATS": "false", "TMPDIR": tmp_path}
-    run_program(Path(__file__).with_name(f"{project}.sh"), "127.0.0.1", server.port, **variables)
+    variables = {
+        "DBT_VENV": python_environment(project),
+        "DBT_SEND_ANONYMOUS_USAGE_STATS": "false",
+        "TMPDIR": tmp_path,
+    }
+    run_program(
+        Path(__file__).with_name(f"{project}.sh"), "127.0.0.1", server.port, **variables
+    )

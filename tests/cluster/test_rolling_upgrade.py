@@ -1,4 +1,6 @@
-"""The rolling upgrade of `docs/cluster.md` under writes. `TESTED_PREVIOUS_PROGRAM` names the binary of the last release."""
+"""The rolling upgrade of `docs/cluster.md` under writes. `TESTED_PREVIOUS_PROGRAM`
+names the binary of the last release.
+"""
 
 import contextlib
 import itertools
@@ -12,9 +14,22 @@ import pytest
 from harness import ROOT, TIMEOUT, Cluster, connect, until
 
 PREVIOUS = os.environ.get("TESTED_PREVIOUS_PROGRAM")
-pytestmark = [pytest.mark.nightly, pytest.mark.skipif(not PREVIOUS, reason="TESTED_PREVIOUS_PROGRAM does not name the last release")]
+pytestmark = [
+    pytest.mark.nightly,
+    pytest.mark.skipif(
+        not PREVIOUS, reason="TESTED_PREVIOUS_PROGRAM does not name the last release"
+    ),
+]
 
-NODES = ("meta-0", "meta-1", "meta-2", "compute-0", "compute-1", "frontend-0", "frontend-1")
+NODES = (
+    "meta-0",
+    "meta-1",
+    "meta-2",
+    "compute-0",
+    "compute-1",
+    "frontend-0",
+    "frontend-1",
+)
 SETUP = [
     # Without a key, so that a write that is applied twice shows.
     "CREATE TABLE events (writer INT, n INT, kind INT)",
@@ -26,7 +41,9 @@ LATEST = "SELECT writer, n FROM events ORDER BY n DESC, writer LIMIT 10"
 
 
 class Writer:
-    """Inserts numbered rows through one frontend. It reconnects after an error, and never repeats a row."""
+    """Inserts numbered rows through one frontend. It reconnects after an error, and
+    never repeats a row.
+    """
 
     def __init__(self, number, url):
         self.number, self.url = number, url
@@ -36,10 +53,16 @@ class Writer:
         numbers = itertools.count(len(self.attempted))
         while not stop.wait(0.1):
             try:
-                with connect(self.url, connect_timeout=TIMEOUT, options=f"-c statement_timeout={TIMEOUT}s") as connection:
+                with connect(
+                    self.url,
+                    connect_timeout=TIMEOUT,
+                    options=f"-c statement_timeout={TIMEOUT}s",
+                ) as connection:
                     while not stop.wait(0.01):
                         self.attempted.add(n := next(numbers))
-                        connection.execute(f"INSERT INTO events VALUES ({self.number}, {n}, {n % 7})")
+                        connection.execute(
+                            f"INSERT INTO events VALUES ({self.number}, {n}, {n % 7})"
+                        )
                         self.acknowledged.add(n)
             except psycopg.OperationalError as error:
                 print(f"writer {self.number}: {error.sqlstate} {error}")
@@ -63,19 +86,32 @@ def writing(writers):
 
 
 def check(url, writers, views):
-    """Every acknowledged row is there once, no other row appears from nowhere, and the views equal their queries."""
+    """Every acknowledged row is there once, no other row appears from nowhere, and the
+    views equal their queries.
+    """
     with connect(url) as connection:
         connection.execute("FLUSH")
         for writer in writers:
-            found = [n for (n,) in connection.execute(f"SELECT n FROM events WHERE writer = {writer.number}")]
+            found = [
+                n
+                for (n,) in connection.execute(
+                    f"SELECT n FROM events WHERE writer = {writer.number}"
+                )
+            ]
             assert len(found) == len(set(found))
             assert writer.acknowledged <= set(found) <= writer.attempted
         for name, query in views.items():
-            assert sorted(connection.execute(f"TABLE {name}")) == sorted(connection.execute(query)), name
-        assert connection.execute("SELECT count(*) FROM eddy_catalog.nodes").fetchone() == (len(NODES),)
+            assert sorted(connection.execute(f"TABLE {name}")) == sorted(
+                connection.execute(query)
+            ), name
+        assert connection.execute(
+            "SELECT count(*) FROM eddy_catalog.nodes"
+        ).fetchone() == (len(NODES),)
 
 
-@pytest.mark.parametrize("order", [NODES, NODES[::-1]], ids=["meta first", "frontends first"])
+@pytest.mark.parametrize(
+    "order", [NODES, NODES[::-1]], ids=["meta first", "frontends first"]
+)
 def test_no_write_is_lost_or_repeated(order, tmp_path):
     cluster = Cluster(tmp_path, NODES, ROOT / PREVIOUS)
     writers = [Writer(number, url) for number, url in enumerate(cluster.urls)]

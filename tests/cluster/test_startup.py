@@ -23,7 +23,13 @@ def test_a_node_waits_out_an_outage(tmp_path, bucket, monkeypatch, capfd, has_di
     with ThreadPoolExecutor() as pool:
         starting = pool.submit(cluster.start, "frontend-0")
         try:
-            until(lambda: starting.done() or "before joining the cluster" in capfd.readouterr().err, True)
+            until(
+                lambda: (
+                    starting.done()
+                    or "before joining the cluster" in capfd.readouterr().err
+                ),
+                True,
+            )
         finally:
             bucket.is_down = False
         starting.result()
@@ -39,8 +45,17 @@ def test_a_node_exits_if_its_login_is_rejected(tmp_path, bucket, capfd):
 
 
 @pytest.mark.timeout(120)
-@pytest.mark.parametrize(("status", "code"), [(400, "ExpiredToken"), (400, "AuthorizationHeaderMalformed"), (301, "PermanentRedirect")])
-def test_a_node_exits_if_its_requests_are_rejected(tmp_path, bucket, capfd, status, code):
+@pytest.mark.parametrize(
+    ("status", "code"),
+    [
+        (400, "ExpiredToken"),
+        (400, "AuthorizationHeaderMalformed"),
+        (301, "PermanentRedirect"),
+    ],
+)
+def test_a_node_exits_if_its_requests_are_rejected(
+    tmp_path, bucket, capfd, status, code
+):
     bucket.refusal = lambda: failure(status, code)
     with pytest.raises(AssertionError, match="ended before it was ready"):
         Cluster(tmp_path, ["all-0"], EDDYLINE_STORE_URL=bucket.url)
@@ -48,13 +63,20 @@ def test_a_node_exits_if_its_requests_are_rejected(tmp_path, bucket, capfd, stat
 
 
 @pytest.mark.full
-@pytest.mark.parametrize(("status", "code"), [(503, "ServiceUnavailable"), (400, "RequestTimeout")])
-def test_a_new_cluster_waits_until_writes_succeed(tmp_path, bucket, monkeypatch, capfd, status, code):
+@pytest.mark.parametrize(
+    ("status", "code"), [(503, "ServiceUnavailable"), (400, "RequestTimeout")]
+)
+def test_a_new_cluster_waits_until_writes_succeed(
+    tmp_path, bucket, monkeypatch, capfd, status, code
+):
     monkeypatch.setenv("TESTED_LOG", "warn")
     respond = bucket.respond
 
     def fail_writes(method, *request):
-        if any("before joining the cluster" in line and code in line for line in capfd.readouterr().err.splitlines()):
+        if any(
+            "before joining the cluster" in line and code in line
+            for line in capfd.readouterr().err.splitlines()
+        ):
             bucket.respond = respond
         return failure(status, code) if method == "PUT" else respond(method, *request)
 

@@ -1,4 +1,6 @@
-"""The other end of each connector, behind one interface. Connectors log in with the secret `login`, whose first value is `first`."""
+"""The other end of each connector, behind one interface. Connectors log in with the
+secret `login`, whose first value is `first`.
+"""
 
 import importlib
 import json
@@ -48,12 +50,18 @@ class SourcePeer(Peer):
 
 
 class SinkPeer(Peer):
-    """Receives the table `t (id, n, v)`, and `read` gives pairs of `id` and `n`. `bad_value` is a `v` that it cannot take.
+    """Receives the table `t (id, n, v)`, and `read` gives pairs of `id` and `n`.
+    `bad_value` is a `v` that it cannot take.
 
     A target that `keeps_position` refuses a sink that a restore has set back.
     """
 
-    is_upsert, keeps_position, bad_value, format = True, False, "repeat('x', 1100000)", ""
+    is_upsert, keeps_position, bad_value, format = (
+        True,
+        False,
+        "repeat('x', 1100000)",
+        "",
+    )
 
 
 def pairs(documents):
@@ -67,7 +75,10 @@ def latest(messages):
 class BucketPeer(Peer):
     def __init__(self, _folder):
         self.bucket = Bucket()
-        self.bucket.key_id, self.endpoint = "first", f"http://127.0.0.1:{self.bucket.server_port}"
+        self.bucket.key_id, self.endpoint = (
+            "first",
+            f"http://127.0.0.1:{self.bucket.server_port}",
+        )
         self.options = f"""connector = 's3', s3.bucket_name = 'bucket', s3.path = 'data/', s3.region_name = 'us-east-1',
             s3.endpoint_url = '{self.endpoint}', s3.credentials.access = {LOGIN}, s3.credentials.secret = 'secret', {self.more}"""
 
@@ -87,14 +98,30 @@ class FileSource(BucketPeer, SourcePeer):
     def send(self, rows):
         with self.bucket.lock:
             lines = b"".join(as_bytes(row) + b"\n" for row in rows)
-            self.bucket.execute("PUT", f"data/{len(self.bucket.objects):05}.json", {}, {"if-none-match": None}, lines)
+            self.bucket.execute(
+                "PUT",
+                f"data/{len(self.bucket.objects):05}.json",
+                {},
+                {"if-none-match": None},
+                lines,
+            )
 
 
 class FileSink(BucketPeer, SinkPeer):
-    more, is_upsert, keeps_position, bad_value, format = "rollover_seconds = 1", False, True, None, JSON
+    more, is_upsert, keeps_position, bad_value, format = (
+        "rollover_seconds = 1",
+        False,
+        True,
+        None,
+        JSON,
+    )
 
     def read(self):
-        files = [stored.data for key, stored in list(self.bucket.objects.items()) if "_eddyline" not in key]
+        files = [
+            stored.data
+            for key, stored in list(self.bucket.objects.items())
+            if "_eddyline" not in key
+        ]
         return pairs(json.loads(line) for file in files for line in file.splitlines())
 
 
@@ -133,8 +160,14 @@ class PostgresPeer(DatabasePeer):
     def __init__(self, _folder):
         self.service = Postgres()
         rules = self.service.folder / "data/pg_hba.conf"
-        rules.write_text("host all ann 127.0.0.1/32 scram-sha-256\n" + rules.read_text())
-        self.service.run("CREATE USER ann SUPERUSER PASSWORD 'first'", "SELECT pg_reload_conf()", "CREATE TABLE t (id bigint PRIMARY KEY, n bigint, v varchar(9))")
+        rules.write_text(
+            "host all ann 127.0.0.1/32 scram-sha-256\n" + rules.read_text()
+        )
+        self.service.run(
+            "CREATE USER ann SUPERUSER PASSWORD 'first'",
+            "SELECT pg_reload_conf()",
+            "CREATE TABLE t (id bigint PRIMARY KEY, n bigint, v varchar(9))",
+        )
 
 
 class MySqlPeer(DatabasePeer):
@@ -143,18 +176,30 @@ class MySqlPeer(DatabasePeer):
     def __init__(self, _folder):
         self.service = MySql()
         self.service.use("shop")
-        self.service.run("CREATE USER ann IDENTIFIED BY 'first'", "GRANT ALL ON *.* TO ann", "CREATE TABLE t (id bigint PRIMARY KEY, n bigint, v varchar(9))")
+        self.service.run(
+            "CREATE USER ann IDENTIFIED BY 'first'",
+            "GRANT ALL ON *.* TO ann",
+            "CREATE TABLE t (id bigint PRIMARY KEY, n bigint, v varchar(9))",
+        )
 
 
 class CapturedPeer(SourcePeer):
     def source(self):
-        return self.service.source(username="ann").removesuffix(")") + f", password = {LOGIN})"
+        return (
+            self.service.source(username="ann").removesuffix(")")
+            + f", password = {LOGIN})"
+        )
 
     def create(self, server):
-        server.run(self.source(), "CREATE TABLE copy (id BIGINT PRIMARY KEY, n INT) FROM shop TABLE 't'")
+        server.run(
+            self.source(),
+            "CREATE TABLE copy (id BIGINT PRIMARY KEY, n INT) FROM shop TABLE 't'",
+        )
 
     def send(self, rows):
-        self.service.run("INSERT INTO t (id, n) VALUES " + ", ".join(map(str, pairs(rows))))
+        self.service.run(
+            "INSERT INTO t (id, n) VALUES " + ", ".join(map(str, pairs(rows)))
+        )
 
 
 class PostgresSource(PostgresPeer, CapturedPeer):
@@ -172,10 +217,17 @@ class DatabaseSink(SinkPeer):
 
     @property
     def options(self):
-        return self.service.sink("t", user="ann", type="upsert", primary_key="id")[len("WITH (") : -1] + f", password = {LOGIN}"
+        return (
+            self.service.sink("t", user="ann", type="upsert", primary_key="id")[
+                len("WITH (") : -1
+            ]
+            + f", password = {LOGIN}"
+        )
 
     def read(self):
-        return [tuple(map(int, row)) for row in self.service.rows("SELECT id, n FROM t")]
+        return [
+            tuple(map(int, row)) for row in self.service.rows("SELECT id, n FROM t")
+        ]
 
 
 class PostgresSink(PostgresPeer, DatabaseSink):
@@ -194,19 +246,25 @@ class MongoSource(CapturedPeer):
 
     def create(self, server):
         server.run(self.service.source(f", username = 'ann', password = {LOGIN}"))
-        server.run("CREATE TABLE copy (_id TEXT PRIMARY KEY, id BIGINT, n INT) FROM shop TABLE 't'")
+        server.run(
+            "CREATE TABLE copy (_id TEXT PRIMARY KEY, id BIGINT, n INT) FROM shop TABLE 't'"
+        )
 
     def send(self, rows):
         """A tenth of the rows get their value by an update, and have a twin that is deleted again."""
         collection, changed = self.service.shop.t, rows[1::10]
         collection.insert_many([row for at, row in enumerate(rows) if at % 10 != 1])
         if changed:
-            keys = collection.insert_many([row | {"n": row["n"] - 1} for row in changed * 2]).inserted_ids
+            keys = collection.insert_many(
+                [row | {"n": row["n"] - 1} for row in changed * 2]
+            ).inserted_ids
             collection.update_many({"_id": {"$in": keys}}, {"$inc": {"n": 1}})
             collection.delete_many({"_id": {"$in": keys[len(changed) :]}})
 
     def set_password(self, password):
-        self.service.shop.command("updateUser", "ann", pwd=password, writeConcern={"w": "majority"})
+        self.service.shop.command(
+            "updateUser", "ann", pwd=password, writeConcern={"w": "majority"}
+        )
         super().set_password(password)
 
 
@@ -225,7 +283,11 @@ class NatsSource(NatsPeer, SourcePeer):
 
 
 class NatsQueueSource(NatsSource):
-    retention, more, replays = "workqueue", ", consumer.ack_policy = 'explicit', consumer.durable_name = 'copy'", False
+    retention, more, replays = (
+        "workqueue",
+        ", consumer.ack_policy = 'explicit', consumer.durable_name = 'copy'",
+        False,
+    )
 
 
 class NatsSink(NatsPeer, SinkPeer):
@@ -255,7 +317,9 @@ class MqttSink(SinkPeer):
         self.read()
 
     def read(self):
-        self.received += pairs(json.loads(payload) for _, payload in self.service.read("events"))
+        self.received += pairs(
+            json.loads(payload) for _, payload in self.service.read("events")
+        )
         return self.received
 
 
@@ -286,7 +350,13 @@ class HttpSink(SinkPeer):
         self.options = f"connector = 'http', url = '{self.service.url}', http.header.login = {LOGIN}, batch.rows = 1000"
 
     def handle(self, _method, _path, headers, body):
-        status = 401 if headers["login"] != self.service.password else 413 if len(body) > 1 << 20 else 200
+        status = (
+            401
+            if headers["login"] != self.service.password
+            else 413
+            if len(body) > 1 << 20
+            else 200
+        )
         self.received += pairs(json.loads(body)) if status == 200 else []
         return status, {}
 
@@ -297,7 +367,10 @@ class HttpSink(SinkPeer):
 class RedisSink(SinkPeer):
     """The key of the bad row holds another type."""
 
-    keeps_position, format = True, "FORMAT UPSERT ENCODE JSON (key_format = 'row:{id}', redis_value_type = 'hash', field_format = '{id}')"
+    keeps_position, format = (
+        True,
+        "FORMAT UPSERT ENCODE JSON (key_format = 'row:{id}', redis_value_type = 'hash', field_format = '{id}')",
+    )
     kind = Redis
 
     def __init__(self, _folder):
@@ -323,7 +396,11 @@ class RedisSink(SinkPeer):
             node.call("CLIENT", "KILL", "TYPE", "normal")
 
     def read(self):
-        return pairs(json.loads(value) for fields in self.service.all("row:[0-9]*").values() for value in fields.values())
+        return pairs(
+            json.loads(value)
+            for fields in self.service.all("row:[0-9]*").values()
+            for value in fields.values()
+        )
 
 
 class RedisClusterSink(RedisSink):
@@ -332,13 +409,18 @@ class RedisClusterSink(RedisSink):
 
 class IcebergPeer(Peer):
     def __init__(self, folder):
-        self.service = importlib.import_module("harness.lake_catalog").LakeCatalog(folder)
+        self.service = importlib.import_module("harness.lake_catalog").LakeCatalog(
+            folder
+        )
         self.service.password = "first"
         self.service.guard = self.guard
         self.options = f"connector = 'iceberg', {listed(self.service.options())}, catalog.token = {LOGIN}, {self.more}"
 
     def guard(self, _method, _path, headers, _body):
-        is_known = "PyIceberg" in headers.get("user-agent", "") or headers["authorization"] == f"Bearer {self.service.password}"
+        is_known = (
+            "PyIceberg" in headers.get("user-agent", "")
+            or headers["authorization"] == f"Bearer {self.service.password}"
+        )
         return None if is_known else (401, {})
 
 
@@ -349,11 +431,15 @@ class IcebergSource(IcebergPeer, SourcePeer):
 
     def create(self, server):
         self.service.client().create_namespace("db")
-        self.service.client().create_table("db.t", pyarrow.schema({"id": pyarrow.int64(), "n": pyarrow.string()}))
+        self.service.client().create_table(
+            "db.t", pyarrow.schema({"id": pyarrow.int64(), "n": pyarrow.string()})
+        )
         server.run(f"CREATE TABLE copy (id BIGINT, n INT) WITH ({self.options})")
 
     def send(self, rows):
-        self.service.table().append(pyarrow.Table.from_pylist([row | {"n": str(row["n"])} for row in rows]))
+        self.service.table().append(
+            pyarrow.Table.from_pylist([row | {"n": str(row["n"])} for row in rows])
+        )
 
 
 class IcebergSink(IcebergPeer, SinkPeer):
@@ -362,7 +448,11 @@ class IcebergSink(IcebergPeer, SinkPeer):
 
     def __init__(self, folder):
         super().__init__(folder)
-        columns = [("id", pyarrow.int64(), False), ("n", pyarrow.int32()), ("v", pyarrow.string(), False)]
+        columns = [
+            ("id", pyarrow.int64(), False),
+            ("n", pyarrow.int32()),
+            ("v", pyarrow.string(), False),
+        ]
         self.service.client().create_namespace("db")
         self.service.client().create_table("db.t", pyarrow.schema(columns))
 
@@ -375,7 +465,9 @@ class OpenSearchSink(SinkPeer):
 
     def __init__(self, _folder):
         self.engine = OpenSearch()
-        self.engine.call("PUT", "t", mappings={"properties": {"v": {"type": "keyword"}}})
+        self.engine.call(
+            "PUT", "t", mappings={"properties": {"v": {"type": "keyword"}}}
+        )
         self.service = PasswordProxy(self.engine.url)
         self.options = f"connector = '{self.connector}', url = '{self.service.url}', index = 't', primary_key = 'id', username = 'ann', password = {LOGIN}"
 
@@ -388,11 +480,16 @@ class ElasticsearchSink(OpenSearchSink):
 
 
 class ClickHouseSink(SinkPeer):
-    table, more = "ReplacingMergeTree(version, is_deleted) ORDER BY id", "type = 'upsert', primary_key = 'id'"
+    table, more = (
+        "ReplacingMergeTree(version, is_deleted) ORDER BY id",
+        "type = 'upsert', primary_key = 'id'",
+    )
 
     def __init__(self, _folder):
         self.engine = ClickHouse()
-        self.engine.run(f"CREATE TABLE t (id Int64, n Int32, v FixedString(4), version UInt64, is_deleted UInt8) ENGINE = {self.table}")
+        self.engine.run(
+            f"CREATE TABLE t (id Int64, n Int32, v FixedString(4), version UInt64, is_deleted UInt8) ENGINE = {self.table}"
+        )
         self.service = PasswordProxy(self.engine.url)
         self.options = f"""connector = 'clickhouse', clickhouse.url = '{self.service.url}', clickhouse.table = 't', clickhouse.user = 'ann',
             clickhouse.password = {LOGIN}, batch.interval = '100ms', {self.more}"""
@@ -402,5 +499,8 @@ class ClickHouseSink(SinkPeer):
 
 
 class ClickHouseAppendSink(ClickHouseSink):
-    table, more = "MergeTree ORDER BY id SETTINGS non_replicated_deduplication_window = 100", "type = 'append-only'"
+    table, more = (
+        "MergeTree ORDER BY id SETTINGS non_replicated_deduplication_window = 100",
+        "type = 'append-only'",
+    )
     is_upsert, keeps_position = False, True

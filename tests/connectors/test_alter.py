@@ -27,8 +27,17 @@ def check_paused_and_resume(server, kind="SOURCE"):
 @pytest.mark.cluster_sample
 def test_a_pause_waits_for_a_slow_node(tmp_path):
     server = Server(tmp_path, EDDYLINE_FAILPOINTS="node.slow_options=error")
-    server.run(f"CREATE SOURCE s {GENERATED}", f"CREATE {VIEW}", "CREATE TABLE t (id INT) APPEND ONLY", "CREATE TABLE copy (id INT)")
-    for statements in ["{}", "BEGIN; {}; COMMIT", "BEGIN; INSERT INTO t VALUES (1); {}; COMMIT"]:
+    server.run(
+        f"CREATE SOURCE s {GENERATED}",
+        f"CREATE {VIEW}",
+        "CREATE TABLE t (id INT) APPEND ONLY",
+        "CREATE TABLE copy (id INT)",
+    )
+    for statements in [
+        "{}",
+        "BEGIN; {}; COMMIT",
+        "BEGIN; INSERT INTO t VALUES (1); {}; COMMIT",
+    ]:
         server.run(statements.format("ALTER SOURCE s PAUSE"))
         check_paused_and_resume(server)
 
@@ -45,13 +54,18 @@ def test_a_pause_reaches_a_view_that_is_being_planned_or_built(tmp_path, fail_po
     server.run(f"CREATE SOURCE s {GENERATED}", f"CREATE SOURCE unread {GENERATED}")
     recreate = f"BEGIN; DROP MATERIALIZED VIEW v; CREATE {VIEW}; COMMIT"
     with ThreadPoolExecutor() as pool, connect(server.url) as other:
-        for statement in [f"CREATE {VIEW}", "ALTER MATERIALIZED VIEW v SET PARALLELISM = 3", recreate]:
+        for statement in [
+            f"CREATE {VIEW}",
+            "ALTER MATERIALIZED VIEW v SET PARALLELISM = 3",
+            recreate,
+        ]:
             running = pool.submit(other.execute, statement)
             time.sleep(0.5)
             server.run("ALTER SOURCE s PAUSE")
             running.result()
             if statement == recreate:
-                # That view gets the options with its commit. Any later ALTER waits until the nodes have applied it.
+                # That view gets the options with its commit. Any later ALTER waits
+                # until the nodes have applied it.
                 server.run("ALTER SOURCE unread PAUSE")
             check_paused_and_resume(server)
 
@@ -71,7 +85,12 @@ def test_a_transaction_does_not_undo_a_pause(tmp_path, kind):
 def test_a_pause_beside_a_new_column_takes_effect_only_if_committed(tmp_path):
     server = Server(tmp_path)
     server.run(f"CREATE TABLE s {GENERATED}", f"CREATE {VIEW}")
-    statements = ["BEGIN", "ALTER TABLE s PAUSE", "ALTER TABLE s ADD COLUMN n INT", "CREATE MATERIALIZED VIEW w AS SELECT max(n) FROM s"]
+    statements = [
+        "BEGIN",
+        "ALTER TABLE s PAUSE",
+        "ALTER TABLE s ADD COLUMN n INT",
+        "CREATE MATERIALIZED VIEW w AS SELECT max(n) FROM s",
+    ]
     server.run(*statements, "ROLLBACK", "FLUSH")
     server.expect("TABLE v", server.rows("TABLE v").__ne__)
     server.run(*statements, "COMMIT")
@@ -89,7 +108,10 @@ def test_concurrent_statements_keep_each_others_options(tmp_path):
     server.run(f"CREATE SOURCE s {GENERATED}", f"CREATE {VIEW}")
     with ThreadPoolExecutor() as pool:
         setting = pool.submit(set_limits)
-        server.run("ALTER SOURCE s PAUSE", *["ALTER SOURCE s RESUME", "ALTER SOURCE s PAUSE"] * 10)
+        server.run(
+            "ALTER SOURCE s PAUSE",
+            *["ALTER SOURCE s RESUME", "ALTER SOURCE s PAUSE"] * 10,
+        )
         setting.result()
     assert server.rows("SHOW CREATE SOURCE s")[0][1].count("ALTER") == 41
     check_paused_and_resume(server)
@@ -97,19 +119,32 @@ def test_concurrent_statements_keep_each_others_options(tmp_path):
 
 @pytest.mark.parametrize(
     ("columns", "end"),
-    [("id INT", "rollback"), ("id INT PRIMARY KEY", "disconnect"), ("id INT, twice INT AS id * 2", "kill"), ("id INT", "savepoint")],
+    [
+        ("id INT", "rollback"),
+        ("id INT PRIMARY KEY", "disconnect"),
+        ("id INT, twice INT AS id * 2", "kill"),
+        ("id INT", "savepoint"),
+    ],
 )
-def test_a_connector_forgets_a_column_that_was_rolled_back(tmp_path, folder, columns, end):
+def test_a_connector_forgets_a_column_that_was_rolled_back(
+    tmp_path, folder, columns, end
+):
     def is_read():
         number = next(numbers)
-        (folder / f"{number}.json").write_text(f'{{"id": {-number}, "name": null}}\n{{"id": {number}, "name": "a", "n": "text"}}\n')
+        (folder / f"{number}.json").write_text(
+            f'{{"id": {-number}, "name": null}}\n{{"id": {number}, "name": "a", "n": "text"}}\n'
+        )
         time.sleep(0.3)
         return server.rows("SELECT count(*) > 0 FROM s WHERE id > 0")
 
     server, numbers = Server(tmp_path), itertools.count(1)
-    server.run(f"CREATE TABLE s ({columns}, name TEXT NOT NULL) WITH (connector = 'file', path = '{folder}/*.json') FORMAT PLAIN ENCODE JSON")
+    server.run(
+        f"CREATE TABLE s ({columns}, name TEXT NOT NULL) WITH (connector = 'file', path = '{folder}/*.json') FORMAT PLAIN ENCODE JSON"
+    )
     other = connect(server.url)
-    other.execute("BEGIN; SAVEPOINT before; ALTER TABLE s ADD COLUMN n INT NOT NULL, ALTER name DROP NOT NULL")
+    other.execute(
+        "BEGIN; SAVEPOINT before; ALTER TABLE s ADD COLUMN n INT NOT NULL, ALTER name DROP NOT NULL"
+    )
     other.execute("CREATE MATERIALIZED VIEW w AS SELECT max(n) FROM s")
     if end == "kill":
         server.restart()
@@ -126,31 +161,66 @@ def test_a_connector_forgets_a_column_that_was_rolled_back(tmp_path, folder, col
 
 @pytest.mark.parametrize("end", ["ROLLBACK", "COMMIT", "ROLLBACK TO before; COMMIT"])
 @pytest.mark.cluster_sample
-def test_a_connector_reads_the_committed_columns_until_the_commit(tmp_path, folder, end):
+def test_a_connector_reads_the_committed_columns_until_the_commit(
+    tmp_path, folder, end
+):
     server = Server(tmp_path)
-    source = f"WITH (connector = 'file', path = '{folder}/*.json') FORMAT PLAIN ENCODE JSON"
-    server.run(f"CREATE TABLE s (id INT, name VARCHAR(3) NOT NULL DEFAULT 'old') {source}")
-    types = ["NUMERIC DEFAULT 1.50", "JSONB DEFAULT '[1]'", "INT[] DEFAULT '{1}'", "UUID", "INTERVAL", "TIMESTAMPTZ", "VECTOR(2)", "STRUCT<a INT>"]
+    source = (
+        f"WITH (connector = 'file', path = '{folder}/*.json') FORMAT PLAIN ENCODE JSON"
+    )
+    server.run(
+        f"CREATE TABLE s (id INT, name VARCHAR(3) NOT NULL DEFAULT 'old') {source}"
+    )
+    types = [
+        "NUMERIC DEFAULT 1.50",
+        "JSONB DEFAULT '[1]'",
+        "INT[] DEFAULT '{1}'",
+        "UUID",
+        "INTERVAL",
+        "TIMESTAMPTZ",
+        "VECTOR(2)",
+        "STRUCT<a INT>",
+    ]
     with connect(server.url) as other:
-        other.execute("BEGIN; ALTER TABLE s ADD n INT DEFAULT 7, ALTER name SET DEFAULT 'new', ALTER name DROP NOT NULL, ALTER name TYPE VARCHAR(9)")
-        other.execute("SAVEPOINT before; ALTER TABLE s " + ", ".join(f"ADD c{at} {kind}" for at, kind in enumerate(types)))
-        other.execute("CREATE MATERIALIZED VIEW w AS SELECT max(n) FROM s; INSERT INTO s (id, n) VALUES (0, 9)")
-        (folder / "a.json").write_text('{"id": -1, "name": null}\n{"id": -2, "name": "long"}\n{"id": 1, "n": "text"}\n')
+        other.execute(
+            "BEGIN; ALTER TABLE s ADD n INT DEFAULT 7, ALTER name SET DEFAULT 'new', ALTER name DROP NOT NULL, ALTER name TYPE VARCHAR(9)"
+        )
+        other.execute(
+            "SAVEPOINT before; ALTER TABLE s "
+            + ", ".join(f"ADD c{at} {kind}" for at, kind in enumerate(types))
+        )
+        other.execute(
+            "CREATE MATERIALIZED VIEW w AS SELECT max(n) FROM s; INSERT INTO s (id, n) VALUES (0, 9)"
+        )
+        (folder / "a.json").write_text(
+            '{"id": -1, "name": null}\n{"id": -2, "name": "long"}\n{"id": 1, "n": "text"}\n'
+        )
         server.expect("TABLE s", [("1", "old")])
         other.execute(end)
     (folder / "b.json").write_text('{"id": 2, "n": 8}\n')
     if end == "ROLLBACK":
         server.expect("SELECT * FROM s ORDER BY id", [("1", "old"), ("2", "old")])
     else:
-        server.expect("SELECT name, n FROM s WHERE id <> 0 ORDER BY id", [("old", "7"), ("new", "8")])
+        server.expect(
+            "SELECT name, n FROM s WHERE id <> 0 ORDER BY id",
+            [("old", "7"), ("new", "8")],
+        )
     if end == "COMMIT":
-        assert server.rows("SELECT DISTINCT c0, c1, c2, (TABLE w) FROM s") == [("1.50", "[1]", "{1}", "9")]
+        assert server.rows("SELECT DISTINCT c0, c1, c2, (TABLE w) FROM s") == [
+            ("1.50", "[1]", "{1}", "9")
+        ]
 
 
 def test_a_table_with_a_connector_gets_its_first_generated_column(tmp_path):
     server = Server(tmp_path)
-    server.run(f"CREATE TABLE s {GENERATED}", "ALTER TABLE s ADD half BIGINT AS id / 2", "FLUSH")
-    server.expect("SELECT count(*) FROM s", server.rows("SELECT count(*) FROM s").__ne__)
+    server.run(
+        f"CREATE TABLE s {GENERATED}",
+        "ALTER TABLE s ADD half BIGINT AS id / 2",
+        "FLUSH",
+    )
+    server.expect(
+        "SELECT count(*) FROM s", server.rows("SELECT count(*) FROM s").__ne__
+    )
     assert server.rows("SELECT id FROM s WHERE half IS DISTINCT FROM id / 2") == []
 
 
@@ -174,20 +244,27 @@ def test_a_restart_for_an_alter_fails_no_reader(tmp_path):
         ("n", f"ALTER TABLE s ADD n INT; CREATE {VIEW}; UPDATE s SET n = 1;", "COMMIT"),
     ],
 )
-def test_a_connector_stores_no_null_after_set_not_null(tmp_path, folder, column, before, end):
+def test_a_connector_stores_no_null_after_set_not_null(
+    tmp_path, folder, column, before, end
+):
     def accepts_null():
         (folder / f"{next(numbers)}.json").write_text('{"id": 3}\n')
         time.sleep(0.3)
         return server.rows("SELECT id FROM s WHERE m IS NULL")
 
     server, numbers = Server(tmp_path), itertools.count()
-    server.run(f"CREATE TABLE s (id INT PRIMARY KEY, m INT) WITH (connector = 'file', path = '{folder}/*.json') FORMAT PLAIN ENCODE JSON")
+    server.run(
+        f"CREATE TABLE s (id INT PRIMARY KEY, m INT) WITH (connector = 'file', path = '{folder}/*.json') FORMAT PLAIN ENCODE JSON"
+    )
     server.run("INSERT INTO s VALUES (0, 1)")
     with connect(server.url) as other:
         other.execute(f"BEGIN; {before} ALTER TABLE s ALTER {column} SET NOT NULL")
         (folder / "a.json").write_text('{"id": 1}\n{"id": 2, "m": 7, "n": 7}\n')
         server.expect("SELECT max(id) FROM s", [("2",)])
         other.execute(end)
-    assert server.rows(f"SELECT id, {column} FROM s ORDER BY id") == [("0", "1"), ("2", "7")]
+    assert server.rows(f"SELECT id, {column} FROM s ORDER BY id") == [
+        ("0", "1"),
+        ("2", "7"),
+    ]
     if end == "ROLLBACK":
         until(accepts_null, [("3",)])

@@ -18,8 +18,20 @@ TYPES = [
     ("Bool", "BOOL", "true", "true", []),
     ("Date", "DATE", "'2024-02-29'", "2024-02-29", ["'1960-01-01'", "'infinity'"]),
     ("Date32", "DATE", "'1960-01-01'", "1960-01-01", []),
-    ("DateTime('Asia/Tokyo')", "TIMESTAMPTZ", "'2024-01-01 00:00Z'", "2024-01-01 09:00:00", ["'1960-01-01'", "'2024-01-01 00:00:00.5'"]),
-    ("DateTime64(6, 'UTC')", "TIMESTAMP", "'1960-01-01 00:00:00.000001'", "1960-01-01 00:00:00.000001", []),
+    (
+        "DateTime('Asia/Tokyo')",
+        "TIMESTAMPTZ",
+        "'2024-01-01 00:00Z'",
+        "2024-01-01 09:00:00",
+        ["'1960-01-01'", "'2024-01-01 00:00:00.5'"],
+    ),
+    (
+        "DateTime64(6, 'UTC')",
+        "TIMESTAMP",
+        "'1960-01-01 00:00:00.000001'",
+        "1960-01-01 00:00:00.000001",
+        [],
+    ),
     ("LowCardinality(Nullable(String))", "TEXT", "NULL", None, []),
     ("String", "JSONB", "'[1]'", "[1]", []),
     ("FixedString(2)", "TEXT", "'é'", "é", ["'abc'"]),
@@ -28,7 +40,13 @@ TYPES = [
     ("IPv4", "INET", "'10.0.0.1'", "10.0.0.1", ["'10.0.0.0/8'"]),
     ("Array(Int16)", "INT[]", "'{1,-2}'", "[1,-2]", ["'{NULL}'", "'{40000}'"]),
     ("Tuple(b String, a Int32)", "STRUCT<a INT, b TEXT>", "ROW(1, 'x')", "('x',1)", []),
-    ("JSON", "JSONB", """'{"a": "2024-01-01T10:00:00+02:00", "b": 0.1}'""", '{"a":"2024-01-01T10:00:00+02:00","b":0.1}', ["'[1]'", """'{"a": [0.12345678901234567890123]}'"""]),
+    (
+        "JSON",
+        "JSONB",
+        """'{"a": "2024-01-01T10:00:00+02:00", "b": 0.1}'""",
+        '{"a":"2024-01-01T10:00:00+02:00","b":0.1}',
+        ["'[1]'", """'{"a": [0.12345678901234567890123]}'"""],
+    ),
 ]
 
 
@@ -51,36 +69,66 @@ def sink(proxy, more="type = 'append-only'"):
 def test_a_value_arrives_exactly_or_is_rejected(server, clickhouse, proxy):
     names = [f"c{number}" for number in range(len(TYPES))]
     theirs, ours, values, texts, misfits = zip(*TYPES, strict=True)
-    clickhouse.run(f"CREATE TABLE t (own UInt8 DEFAULT 7, {', '.join(map('{} {}'.format, names[::-1], theirs[::-1]))}, twice ALIAS own * 2) {APPENDED}")
-    server.run(f"CREATE TABLE t ({', '.join(map('{} {}'.format, names, ours))}) APPEND ONLY", sink(proxy))
-    bad = [(*values[:at], misfit, *values[at + 1 :]) for at, own in enumerate(misfits) for misfit in own]
-    server.run("INSERT INTO t VALUES " + ", ".join(f"({', '.join(row)})" for row in [*bad, values]))
+    clickhouse.run(
+        f"CREATE TABLE t (own UInt8 DEFAULT 7, {', '.join(map('{} {}'.format, names[::-1], theirs[::-1]))}, twice ALIAS own * 2) {APPENDED}"
+    )
+    server.run(
+        f"CREATE TABLE t ({', '.join(map('{} {}'.format, names, ours))}) APPEND ONLY",
+        sink(proxy),
+    )
+    bad = [
+        (*values[:at], misfit, *values[at + 1 :])
+        for at, own in enumerate(misfits)
+        for misfit in own
+    ]
+    server.run(
+        "INSERT INTO t VALUES "
+        + ", ".join(f"({', '.join(row)})" for row in [*bad, values])
+    )
     server.expect(server.errors("s", "count(*)"), [(str(len(bad)),)])
-    until(lambda: clickhouse.rows(f"SELECT twice, {', '.join(f'toString({name})' for name in names)} FROM t"), [(14, *texts)])
+    until(
+        lambda: clickhouse.rows(
+            f"SELECT twice, {', '.join(f'toString({name})' for name in names)} FROM t"
+        ),
+        [(14, *texts)],
+    )
 
 
 @pytest.mark.cluster_sample
 def test_each_row_is_appended_once(server, clickhouse, proxy):
-    clickhouse.run(f"CREATE TABLE t (n Int32, CONSTRAINT positive CHECK n > 0) {APPENDED}")
+    clickhouse.run(
+        f"CREATE TABLE t (n Int32, CONSTRAINT positive CHECK n > 0) {APPENDED}"
+    )
     server.run("CREATE TABLE t (n INT) APPEND ONLY", sink(proxy))
     passing = proxy.intercept
 
     def arrive(*expected):
-        until(lambda: clickhouse.rows("SELECT n FROM t ORDER BY n"), [(n,) for n in expected])
+        until(
+            lambda: clickhouse.rows("SELECT n FROM t ORDER BY n"),
+            [(n,) for n in expected],
+        )
 
     for count in (1, 2):
         server.run("INSERT INTO t VALUES (1)")
         arrive(*[1] * count)
     # The insert succeeds, its answer is lost, and the batch could grow across the restart.
-    proxy.intercept = lambda body, forward: forward() and None if b"RowBinary" in body else forward()
+    proxy.intercept = lambda body, forward: (
+        forward() and None if b"RowBinary" in body else forward()
+    )
     server.run("INSERT INTO t VALUES (2)")
     arrive(1, 1, 2)
     server.run("INSERT INTO t VALUES (3), (-1), (4)")
     server.kill()
-    busy = (500, b"Code: 252. DB::Exception: Too many parts", ("x-clickhouse-exception-code", "252"))
+    busy = (
+        500,
+        b"Code: 252. DB::Exception: Too many parts",
+        ("x-clickhouse-exception-code", "252"),
+    )
     proxy.intercept = lambda body, forward: busy if b"RowBinary" in body else forward()
     server.start()
-    server.expect("SELECT last_error LIKE '%Too many parts%' FROM eddy_catalog.sinks", [("t",)])
+    server.expect(
+        "SELECT last_error LIKE '%Too many parts%' FROM eddy_catalog.sinks", [("t",)]
+    )
     proxy.intercept = passing
     arrive(1, 1, 2, 3, 4)
     server.expect(server.errors("s", "message LIKE '%positive%'"), [("t",)])
@@ -90,7 +138,9 @@ def test_retries_record_a_rejected_row_once(server, clickhouse, proxy):
     clickhouse.run(f"CREATE TABLE t (n UInt16) {APPENDED}")
     server.run("CREATE TABLE t (n INT) APPEND ONLY", sink(proxy))
     failures = []
-    proxy.intercept = lambda body, forward: failures.pop() if b"RowBinary" in body and failures else forward()
+    proxy.intercept = lambda body, forward: (
+        failures.pop() if b"RowBinary" in body and failures else forward()
+    )
     for count in (1, 2):
         failures.extend([(503, b"busy")] * 3)
         server.run("INSERT INTO t VALUES (1), (-1)")
@@ -100,12 +150,23 @@ def test_retries_record_a_rejected_row_once(server, clickhouse, proxy):
 
 
 def test_upserts_outrank_those_of_an_earlier_sink(server, clickhouse, proxy):
-    clickhouse.run("CREATE TABLE t (id Int32, n Int32, v UInt64, gone UInt8) ENGINE = ReplacingMergeTree(v, gone) ORDER BY id")
+    clickhouse.run(
+        "CREATE TABLE t (id Int32, n Int32, v UInt64, gone UInt8) ENGINE = ReplacingMergeTree(v, gone) ORDER BY id"
+    )
     create = sink(proxy, "type = 'upsert', primary_key = 'id'")
-    server.run("CREATE TABLE t (id INT PRIMARY KEY, n INT)", create, "INSERT INTO t VALUES (1, 1), (2, 2), (3, 3)", "FLUSH", "DELETE FROM t WHERE id < 3")
+    server.run(
+        "CREATE TABLE t (id INT PRIMARY KEY, n INT)",
+        create,
+        "INSERT INTO t VALUES (1, 1), (2, 2), (3, 3)",
+        "FLUSH",
+        "DELETE FROM t WHERE id < 3",
+    )
     until(lambda: clickhouse.rows("SELECT id, n FROM t FINAL"), [(3, 3)])
     server.run("DROP SINK s", "INSERT INTO t VALUES (2, 4)", create)
-    until(lambda: clickhouse.rows("SELECT id, n FROM t FINAL ORDER BY id"), [(2, 4), (3, 3)])
+    until(
+        lambda: clickhouse.rows("SELECT id, n FROM t FINAL ORDER BY id"),
+        [(2, 4), (3, 3)],
+    )
 
 
 def test_create_names_the_cause(server, clickhouse, proxy):
@@ -114,14 +175,26 @@ def test_create_names_the_cause(server, clickhouse, proxy):
     assert "does not exist" in server.refusal(append)[1]
     assert "401" in server.refusal(append.replace("first", "wrong"))[1]
     for definition, statement, cause in [
-        ("(id Int32) ENGINE = MergeTree ORDER BY id", append, "non_replicated_deduplication_window"),
+        (
+            "(id Int32) ENGINE = MergeTree ORDER BY id",
+            append,
+            "non_replicated_deduplication_window",
+        ),
         (f"(other Int32) {APPENDED}", append, 'no column "id"'),
         (f"(other Int32, id Int32 MATERIALIZED 1) {APPENDED}", append, "is computed"),
         (f"(id JSON(a UInt8)) {APPENDED}", append, "not supported"),
         (f"(id Date) {APPENDED}", append, "cannot hold integer"),
         (f"(id Int32) {APPENDED}", upsert, "ReplacingMergeTree"),
-        ("(id Int32) ENGINE = ReplacingMergeTree ORDER BY id", upsert, "marks deleted rows"),
-        ("(id Int32, k Int32, v UInt64, d UInt8) ENGINE = ReplacingMergeTree(v, d) ORDER BY (id, k)", upsert, "ORDER BY"),
+        (
+            "(id Int32) ENGINE = ReplacingMergeTree ORDER BY id",
+            upsert,
+            "marks deleted rows",
+        ),
+        (
+            "(id Int32, k Int32, v UInt64, d UInt8) ENGINE = ReplacingMergeTree(v, d) ORDER BY (id, k)",
+            upsert,
+            "ORDER BY",
+        ),
     ]:
         clickhouse.run("DROP TABLE IF EXISTS t SYNC")
         clickhouse.run(f"CREATE TABLE t {definition}")
@@ -129,9 +202,19 @@ def test_create_names_the_cause(server, clickhouse, proxy):
 
 
 def test_equal_keys_computed_columns_and_partitions(server, clickhouse, proxy):
-    columns = "id String, x String, n Int32 MATERIALIZED toInt32(x), v UInt64, gone UInt8"
-    clickhouse.run(f"CREATE TABLE t ({columns}) ENGINE = ReplacingMergeTree(v, gone) ORDER BY id PARTITION BY length(x)")
+    columns = (
+        "id String, x String, n Int32 MATERIALIZED toInt32(x), v UInt64, gone UInt8"
+    )
+    clickhouse.run(
+        f"CREATE TABLE t ({columns}) ENGINE = ReplacingMergeTree(v, gone) ORDER BY id PARTITION BY length(x)"
+    )
     server.run("CREATE TABLE t (id NUMERIC PRIMARY KEY, x TEXT)")
-    assert 'partitioned by column "x"' in server.notices(sink(proxy, "primary_key = 'id'"))
-    server.run("INSERT INTO t VALUES (1.0, '1'), (2, 'x')", "FLUSH", "UPDATE t SET id = 1.00, x = '3' WHERE id = 1")
+    assert 'partitioned by column "x"' in server.notices(
+        sink(proxy, "primary_key = 'id'")
+    )
+    server.run(
+        "INSERT INTO t VALUES (1.0, '1'), (2, 'x')",
+        "FLUSH",
+        "UPDATE t SET id = 1.00, x = '3' WHERE id = 1",
+    )
     until(lambda: clickhouse.rows("SELECT id, n FROM t FINAL"), [("1", 3)])

@@ -1,4 +1,6 @@
-"""What every connector must survive: a kill, an outage, a pause, a changed secret, a bad record and a restore."""
+"""What every connector must survive: a kill, an outage, a pause, a changed secret, a
+bad record and a restore.
+"""
 
 import time
 
@@ -16,8 +18,15 @@ ERRORS = "SELECT DISTINCT kind FROM eddy_catalog.errors"
 
 
 def kinds(*, sample, full, nightly):
-    marked = [(sample, pytest.mark.cluster_sample), (full, pytest.mark.full), (nightly, pytest.mark.nightly)]
-    return pytest.mark.parametrize("kind", [pytest.param(kind, marks=marks) for group, marks in marked for kind in group])
+    marked = [
+        (sample, pytest.mark.cluster_sample),
+        (full, pytest.mark.full),
+        (nightly, pytest.mark.nightly),
+    ]
+    return pytest.mark.parametrize(
+        "kind",
+        [pytest.param(kind, marks=marks) for group, marks in marked for kind in group],
+    )
 
 
 def survive_faults(pipeline):
@@ -69,7 +78,14 @@ def restore(pipeline, folder):
 @kinds(
     sample=[peers.MqttSource],
     full=[peers.NatsSource, peers.KinesisSource, peers.MongoSource],
-    nightly=[peers.NatsQueueSource, peers.FileSource, peers.KafkaSource, peers.PostgresSource, peers.MySqlSource, peers.IcebergSource],
+    nightly=[
+        peers.NatsQueueSource,
+        peers.FileSource,
+        peers.KafkaSource,
+        peers.PostgresSource,
+        peers.MySqlSource,
+        peers.IcebergSource,
+    ],
 )
 def test_source(kind, folder):
     pipeline = start_pipeline(kind, folder)
@@ -83,24 +99,46 @@ def test_source(kind, folder):
     server = restore(pipeline, folder)
     pipeline.peer.after_restore(server)
     pipeline.change(100)
-    server.expect(f"SELECT count(DISTINCT id) FROM copy WHERE id >= 0 AND id NOT BETWEEN {saved} AND {saved + 99}", [(str(saved + 100),)])
+    server.expect(
+        f"SELECT count(DISTINCT id) FROM copy WHERE id >= 0 AND id NOT BETWEEN {saved} AND {saved + 99}",
+        [(str(saved + 100),)],
+    )
     if kind.replays:
         wait_until_complete(pipeline)
 
 
 @kinds(
     sample=[peers.NatsSink],
-    full=[peers.MqttSink, peers.KinesisSink, peers.RedisClusterSink, peers.ClickHouseAppendSink],
+    full=[
+        peers.MqttSink,
+        peers.KinesisSink,
+        peers.RedisClusterSink,
+        peers.ClickHouseAppendSink,
+    ],
     nightly=[
-        *(peers.ClickHouseSink, peers.OpenSearchSink, peers.ElasticsearchSink, peers.FileSink, peers.KafkaSink),
-        *(peers.PostgresSink, peers.MySqlSink, peers.RedisSink, peers.HttpSink, peers.IcebergSink),
+        *(
+            peers.ClickHouseSink,
+            peers.OpenSearchSink,
+            peers.ElasticsearchSink,
+            peers.FileSink,
+            peers.KafkaSink,
+        ),
+        *(
+            peers.PostgresSink,
+            peers.MySqlSink,
+            peers.RedisSink,
+            peers.HttpSink,
+            peers.IcebergSink,
+        ),
     ],
 )
 def test_sink(kind, folder):
     pipeline = start_pipeline(kind, folder)
     survive_faults(pipeline)
     if kind.bad_value:
-        pipeline.server.run(f"INSERT INTO t VALUES ({pipeline.count}, 0, 'v'), (-1, 0, {kind.bad_value}), ({pipeline.count + 1}, 0, 'v')")
+        pipeline.server.run(
+            f"INSERT INTO t VALUES ({pipeline.count}, 0, 'v'), (-1, 0, {kind.bad_value}), ({pipeline.count + 1}, 0, 'v')"
+        )
         pipeline.count += 2
         wait_until_complete(pipeline)
         pipeline.server.expect(ERRORS, [("sink",)])
@@ -119,11 +157,15 @@ def test_webhook(folder):
     """Its sender sees each fault in a response, and repeats the request."""
 
     def post(number, login="first"):
-        return server.post("/v1/webhooks/copy", f'{{"n": {number}}}', login=login).status_code
+        return server.post(
+            "/v1/webhooks/copy", f'{{"n": {number}}}', login=login
+        ).status_code
 
     server = start_server(folder)
     server.run("CREATE SECRET login AS 'first'")
-    server.run("CREATE TABLE copy (n INT) WITH (connector = 'webhook', signature.algorithm = 'none', signature.header = 'login', signature.secret = SECRET login)")
+    server.run(
+        "CREATE TABLE copy (n INT) WITH (connector = 'webhook', signature.algorithm = 'none', signature.header = 'login', signature.secret = SECRET login)"
+    )
     assert (post(1), post(1 << 40)) == (200, 400)
     server.restart()
     server.run("ALTER SECRET login AS 'second'", "ALTER SYSTEM BACKUP 'old'")
@@ -137,8 +179,14 @@ def test_webhook(folder):
 @pytest.mark.parametrize(
     "options",
     [
-        pytest.param("connector = 'datagen', fields.id.kind = 'sequence', fields.id.start = 0, datagen.rows.per.second = 1000", id="datagen"),
-        pytest.param("connector = 'nexmark', nexmark.table.type = 'person', source_rate_limit = 1000", id="nexmark"),
+        pytest.param(
+            "connector = 'datagen', fields.id.kind = 'sequence', fields.id.start = 0, datagen.rows.per.second = 1000",
+            id="datagen",
+        ),
+        pytest.param(
+            "connector = 'nexmark', nexmark.table.type = 'person', source_rate_limit = 1000",
+            id="nexmark",
+        ),
     ],
 )
 def test_generator_into_a_table_and_a_blackhole(options, folder):
@@ -151,12 +199,21 @@ def test_generator_into_a_table_and_a_blackhole(options, folder):
     def pause_and_compare():
         server.run("ALTER TABLE made PAUSE", "FLUSH")
         [(count,)] = server.rows("SELECT count(*) FROM made")
-        server.expect("SELECT count(*), count(DISTINCT id), (SELECT count(*) FROM made) FROM copy", [(count,) * 3])
+        server.expect(
+            "SELECT count(*), count(DISTINCT id), (SELECT count(*) FROM made) FROM copy",
+            [(count,) * 3],
+        )
         server.run("ALTER TABLE made RESUME")
 
     server = start_server(folder)
-    server.run(f"CREATE TABLE made (id BIGINT) APPEND ONLY WITH ({options})", "CREATE TABLE copy (id BIGINT)")
-    server.run("CREATE SINK out INTO copy FROM made", "CREATE SINK nowhere FROM made WITH (connector = 'blackhole')")
+    server.run(
+        f"CREATE TABLE made (id BIGINT) APPEND ONLY WITH ({options})",
+        "CREATE TABLE copy (id BIGINT)",
+    )
+    server.run(
+        "CREATE SINK out INTO copy FROM made",
+        "CREATE SINK nowhere FROM made WITH (connector = 'blackhole')",
+    )
     grow()
     server.restart()
     grow()

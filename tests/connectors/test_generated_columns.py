@@ -35,7 +35,9 @@ def files(folder):
 
 
 def write(folder, records):
-    (folder / "next").write_text("".join(json.dumps(record) + "\n" for record in records))
+    (folder / "next").write_text(
+        "".join(json.dumps(record) + "\n" for record in records)
+    )
     (folder / "next").rename(folder / f"{len(list(folder.iterdir()))}.json")
 
 
@@ -55,14 +57,18 @@ def test_a_row_with_a_null_becomes_an_error_record(server, folder, definition):
     server.run(*definition.format(g=DOUBLED, files=files(folder)).split(";"))
     write(folder, WITH_NULL)
     server.expect("SELECT id FROM s", [("2",)])
-    server.expect(server.errors("s", "sqlstate, \"row\"::jsonb ->> 'id'"), [("23502", "1")])
+    server.expect(
+        server.errors("s", "sqlstate, \"row\"::jsonb ->> 'id'"), [("23502", "1")]
+    )
     if "SOURCE" in definition:
         assert server.rows("SELECT id FROM r LIMIT 1") == [("2",)]
 
 
 @pytest.mark.parametrize(("column", "is_new"), [("g", False), ("g", True), ("m", True)])
 @pytest.mark.parametrize("is_undone", [False, True])
-def test_set_not_null_applies_before_its_commit(server, folder, column, is_new, is_undone):
+def test_set_not_null_applies_before_its_commit(
+    server, folder, column, is_new, is_undone
+):
     def accepts_null():
         write(folder, [{"id": 3}])
         return server.rows("SELECT id FROM s WHERE g IS NULL")
@@ -82,9 +88,13 @@ def test_set_not_null_applies_before_its_commit(server, folder, column, is_new, 
 
 
 @pytest.mark.parametrize("column", ["g INT NOT NULL", f"{DOUBLED} NOT NULL"])
-def test_a_table_of_the_same_transaction_reads_a_required_column_at_once(server, folder, column):
+def test_a_table_of_the_same_transaction_reads_a_required_column_at_once(
+    server, folder, column
+):
     with connect(server.url) as other:
-        other.execute(f"BEGIN; CREATE TABLE s (id INT, m INT) {files(folder)}; ALTER TABLE s ADD {column}")
+        other.execute(
+            f"BEGIN; CREATE TABLE s (id INT, m INT) {files(folder)}; ALTER TABLE s ADD {column}"
+        )
         write(folder, [{"id": 1}, {"id": 2, "m": 7, "g": 14}])
         until(lambda: texts(other, "SELECT max(id) FROM s"), [("2",)])
         other.execute("COMMIT")
@@ -92,22 +102,49 @@ def test_a_table_of_the_same_transaction_reads_a_required_column_at_once(server,
 
 
 @pytest.mark.cluster_sample
-def test_values_get_the_length_and_precision_of_their_columns(server, folder, postgres_server):
-    generated = ", ".join(f"g{n} {of} GENERATED ALWAYS AS ({value}) STORED" for n, (of, value) in enumerate(TYPED.items()))
-    columns, record = f"(id INT, word TEXT, moment TIMESTAMP, {generated})", {"id": 1, "word": "é    ", "moment": "2024-01-01 10:00:00.678"}
+def test_values_get_the_length_and_precision_of_their_columns(
+    server, folder, postgres_server
+):
+    generated = ", ".join(
+        f"g{n} {of} GENERATED ALWAYS AS ({value}) STORED"
+        for n, (of, value) in enumerate(TYPED.items())
+    )
+    columns, record = (
+        f"(id INT, word TEXT, moment TIMESTAMP, {generated})",
+        {"id": 1, "word": "é    ", "moment": "2024-01-01 10:00:00.678"},
+    )
     oracle, query = postgres_server.connection, "SELECT * FROM {} WHERE id = 1"
     oracle.execute(f"CREATE TABLE s {columns}")
     oracle.execute("INSERT INTO s VALUES (%(id)s, %(word)s, %(moment)s)", record)
     write(folder, [record, {"id": 2, "word": "abc"}])
-    server.run(f"CREATE TABLE s {columns} {files(folder)}", f"CREATE SOURCE r {columns} {files(folder)}")
+    server.run(
+        f"CREATE TABLE s {columns} {files(folder)}",
+        f"CREATE SOURCE r {columns} {files(folder)}",
+    )
     server.run("CREATE MATERIALIZED VIEW v AS TABLE r")
     for name in "sv":
         server.expect(query.format(name), texts(oracle, query.format("s")))
-        server.expect(f"SELECT g0, g1, g2 FROM {name} WHERE id = 2", [(None, "abc", None)])
-        server.expect(server.errors(name, "message"), [("value too long for type character varying(2)",)] * 2)
+        server.expect(
+            f"SELECT g0, g1, g2 FROM {name} WHERE id = 2", [(None, "abc", None)]
+        )
+        server.expect(
+            server.errors(name, "message"),
+            [("value too long for type character varying(2)",)] * 2,
+        )
 
 
-@pytest.mark.parametrize("of", ["timestamp(0)", "timestamptz(1)", "time(2)", "timetz(0)", "interval(1)", "interval hour", "interval day to second(1)"])
+@pytest.mark.parametrize(
+    "of",
+    [
+        "timestamp(0)",
+        "timestamptz(1)",
+        "time(2)",
+        "timetz(0)",
+        "interval(1)",
+        "interval hour",
+        "interval day to second(1)",
+    ],
+)
 def test_a_cast_rounds_the_elements_of_an_array(server, postgres_server, of):
     value = "2024-01-01 10:20:30.678" if "stamp" in of else "10:20:30.678"
     query = f"""SELECT x::{of}[], '{{{{"{value}"}}}}'::{of}[], '{{}}'::{of}[] FROM (VALUES ('{{"{value}",NULL}}'), ('{{}}'), (NULL)) v (x)"""
@@ -116,24 +153,45 @@ def test_a_cast_rounds_the_elements_of_an_array(server, postgres_server, of):
 
 def test_a_cast_to_a_user_type_is_refused_by_name(server, folder):
     server.run("CREATE TYPE mood AS ENUM ('calm')")
-    assert "cannot name a user-defined type" in server.refusal(f"CREATE TABLE s (word TEXT, g mood AS word::mood) {files(folder)}")[1]
+    assert (
+        "cannot name a user-defined type"
+        in server.refusal(
+            f"CREATE TABLE s (word TEXT, g mood AS word::mood) {files(folder)}"
+        )[1]
+    )
 
 
 @pytest.mark.nightly
-@pytest.mark.skipif(not PREVIOUS, reason="TESTED_PREVIOUS_PROGRAM does not name the last release")
-def test_a_quarantined_table_of_the_last_release_recovers_and_keeps_its_keys(tmp_path, folder, monkeypatch):
+@pytest.mark.skipif(
+    not PREVIOUS, reason="TESTED_PREVIOUS_PROGRAM does not name the last release"
+)
+def test_a_quarantined_table_of_the_last_release_recovers_and_keeps_its_keys(
+    tmp_path, folder, monkeypatch
+):
     moment = "2024-01-01 10:00:01.3"
     with monkeypatch.context() as patch:
         patch.setenv("TESTED_PROGRAM", PREVIOUS)
         server = Server(tmp_path)
-    server.run("SET read_freshness = committed", f"CREATE TABLE s (id INT, ts TIMESTAMP, g TIMESTAMP(0) AS ts, PRIMARY KEY (g)) {files(folder)}")
+    server.run(
+        "SET read_freshness = committed",
+        f"CREATE TABLE s (id INT, ts TIMESTAMP, g TIMESTAMP(0) AS ts, PRIMARY KEY (g)) {files(folder)}",
+    )
     write(folder, [{"id": 1, "ts": moment}])
     server.expect("SELECT id FROM s", [("1",)])
     write(folder, [{"id": 2}, {"id": 3, "ts": moment}])
-    server.expect("SELECT status FROM eddy_catalog.jobs WHERE name = 's'", [("quarantined",)])
+    server.expect(
+        "SELECT status FROM eddy_catalog.jobs WHERE name = 's'", [("quarantined",)]
+    )
     server.restart()
     server.run("SET read_freshness = committed")
-    until(lambda: (server.run("RECOVER"), time.sleep(1), server.rows("SELECT id, g FROM s"))[-1], [("3", moment)])
+    until(
+        lambda: (
+            server.run("RECOVER"),
+            time.sleep(1),
+            server.rows("SELECT id, g FROM s"),
+        )[-1],
+        [("3", moment)],
+    )
 
 
 @pytest.fixture
@@ -144,8 +202,13 @@ def changes(server):
         nats = Nats()
         nats.stream("events")
         columns = f"id INT PRIMARY KEY, m INT, body TEXT, g TEXT NOT NULL GENERATED ALWAYS AS ({value}) STORED"
-        server.run(f"CREATE TABLE s ({columns}) WITH ({nats.options()}, stream = 'events') FORMAT DEBEZIUM ENCODE JSON")
-        return lambda op, *rows: nats.publish("events.a", [{"op": op, "before" if op == "d" else "after": row} for row in rows])
+        server.run(
+            f"CREATE TABLE s ({columns}) WITH ({nats.options()}, stream = 'events') FORMAT DEBEZIUM ENCODE JSON"
+        )
+        return lambda op, *rows: nats.publish(
+            "events.a",
+            [{"op": op, "before" if op == "d" else "after": row} for row in rows],
+        )
 
     return create
 
@@ -154,8 +217,15 @@ def test_deletes_pass_and_partial_rows_are_checked_once_complete(server, changes
     publish = changes("nullif(body, '') || m")
     publish("c", *({"id": n, "m": 1, "body": "a"} for n in range(4)))
     publish("d", {"id": 0})
-    publish("u", {"id": 1, "body": "b"}, {"id": 2, "body": UNCHANGED}, {"id": 3, "m": 2, "body": UNCHANGED})
-    server.expect("SELECT id, g FROM s ORDER BY id", [("1", "a1"), ("2", "a1"), ("3", "a2")])
+    publish(
+        "u",
+        {"id": 1, "body": "b"},
+        {"id": 2, "body": UNCHANGED},
+        {"id": 3, "m": 2, "body": UNCHANGED},
+    )
+    server.expect(
+        "SELECT id, g FROM s ORDER BY id", [("1", "a1"), ("2", "a1"), ("3", "a2")]
+    )
     server.expect(server.errors("s", "sqlstate"), [("23502",)] * 2)
 
 

@@ -38,17 +38,52 @@ def mongo(mongo_server):
 def follows(server, mongo):
     """The table has what pymongo writes as relaxed Extended JSON."""
     options = json_util.RELAXED_JSON_OPTIONS.with_options(uuid_representation=4)
-    expected = sorted(json_util.dumps(document, sort_keys=True, json_options=options) for document in mongo.shop.t.find())
-    server.expect("SELECT payload FROM t", lambda rows: sorted(json.dumps(json.loads(text), sort_keys=True) for (text,) in rows) == expected)
+    expected = sorted(
+        json_util.dumps(document, sort_keys=True, json_options=options)
+        for document in mongo.shop.t.find()
+    )
+    server.expect(
+        "SELECT payload FROM t",
+        lambda rows: (
+            sorted(json.dumps(json.loads(text), sort_keys=True) for (text,) in rows)
+            == expected
+        ),
+    )
 
 
 def test_keys_of_all_types(server, mongo):
-    keys = [bson.MinKey(), None, 0.1, bson.Decimal128("0.1"), 7, bson.Int64(1 << 60), "", "7", {"a": 1}, b"bytes", uuid.uuid4(), bson.ObjectId(), False, NOON, bson.MaxKey()]
-    mongo.shop.t.insert_many({"_id": key, "low": -math.inf, "rule": bson.Regex("a", "i"), "exact": bson.Decimal128("1.10")} for key in keys)
+    keys = [
+        bson.MinKey(),
+        None,
+        0.1,
+        bson.Decimal128("0.1"),
+        7,
+        bson.Int64(1 << 60),
+        "",
+        "7",
+        {"a": 1},
+        b"bytes",
+        uuid.uuid4(),
+        bson.ObjectId(),
+        False,
+        NOON,
+        bson.MaxKey(),
+    ]
+    mongo.shop.t.insert_many(
+        {
+            "_id": key,
+            "low": -math.inf,
+            "rule": bson.Regex("a", "i"),
+            "exact": bson.Decimal128("1.10"),
+        }
+        for key in keys
+    )
     server.run(mongo.source())
     server.capture("t", options="WITH (snapshot.batch_size = 2)")
     follows(server, mongo)
-    mongo.shop.t.update_many({}, {"$set": {"list": [1, {"b": None}]}, "$unset": {"rule": 1}})
+    mongo.shop.t.update_many(
+        {}, {"$set": {"list": [1, {"b": None}]}, "$unset": {"rule": 1}}
+    )
     mongo.shop.t.replace_one({"_id": 7.0}, {"_id": 7.0, "new": True})
     follows(server, mongo)
     assert server.verified("t") == []
@@ -58,7 +93,13 @@ def test_keys_of_all_types(server, mongo):
 
 def test_keys_that_a_column_would_merge_are_errors(server, mongo):
     mongo.shop.t.insert_many([{"_id": "7", "v": "text"}, {"_id": 7, "v": "number"}])
-    server.run(mongo.source(), *(f"CREATE TABLE by_{of} (_id {of} PRIMARY KEY, v TEXT) FROM shop TABLE 't'" for of in ("text", "int")))
+    server.run(
+        mongo.source(),
+        *(
+            f"CREATE TABLE by_{of} (_id {of} PRIMARY KEY, v TEXT) FROM shop TABLE 't'"
+            for of in ("text", "int")
+        ),
+    )
     server.expect("SELECT a.v, b.v FROM by_text a, by_int b", [("text", "number")])
     server.expect("SELECT count(*) FROM eddy_catalog.errors", [("2",)])
     mongo.shop.t.delete_one({"_id": 7})
@@ -67,30 +108,64 @@ def test_keys_that_a_column_would_merge_are_errors(server, mongo):
 
 def test_typed_paths(server, mongo):
     key, code = bson.ObjectId(), uuid.uuid4()
-    document = {"userId": 3.0, "address": {"city": "Porto"}, "tags": ['a"', None], "at": NOON, "price": bson.Decimal128("1.10"), "code": code, "raw": b"\0"}
+    document = {
+        "userId": 3.0,
+        "address": {"city": "Porto"},
+        "tags": ['a"', None],
+        "at": NOON,
+        "price": bson.Decimal128("1.10"),
+        "code": code,
+        "raw": b"\0",
+    }
     mongo.shop.t.insert_one(document | {"_id": key})
     columns = 'userId INT, "address.city" TEXT, tags TEXT[], "tags.0" TEXT, at TIMESTAMPTZ, price NUMERIC, code UUID, raw BYTEA, address JSONB, absent INT'
-    server.run(mongo.source(), f"CREATE TABLE t (_id TEXT PRIMARY KEY, {columns}) FROM shop TABLE 't'")
-    row = ("3", "Porto", '{"a\\"",NULL}', 'a"', "2024-02-29 12:00:00.123+00", "1.10", str(code), "\\x00", '{"city": "Porto"}', None)
+    server.run(
+        mongo.source(),
+        f"CREATE TABLE t (_id TEXT PRIMARY KEY, {columns}) FROM shop TABLE 't'",
+    )
+    row = (
+        "3",
+        "Porto",
+        '{"a\\"",NULL}',
+        'a"',
+        "2024-02-29 12:00:00.123+00",
+        "1.10",
+        str(code),
+        "\\x00",
+        '{"city": "Porto"}',
+        None,
+    )
     server.expect("SELECT * FROM t", [(str(key), *row)])
     mongo.shop.t.insert_many([{"_id": "y", "userId": 1.5}, document | {"_id": "z"}])
-    server.expect("SELECT * FROM t ORDER BY _id", [(str(key), *row), ("y", *[None] * 10), ("z", *row)])
+    server.expect(
+        "SELECT * FROM t ORDER BY _id",
+        [(str(key), *row), ("y", *[None] * 10), ("z", *row)],
+    )
     server.expect(server.errors("t", "expression"), [("userid",)])
-    assert "its name is its path" in server.refusal("ALTER TABLE t RENAME price TO cost")[1]
-    server.run("CREATE TABLE rounded (_id TEXT PRIMARY KEY, price NUMERIC(5, 0)) FROM shop TABLE 't'")
+    assert (
+        "its name is its path"
+        in server.refusal("ALTER TABLE t RENAME price TO cost")[1]
+    )
+    server.run(
+        "CREATE TABLE rounded (_id TEXT PRIMARY KEY, price NUMERIC(5, 0)) FROM shop TABLE 't'"
+    )
     assert [kind for kind, _ in server.verified("rounded")] == ["different"] * 2
 
 
 @pytest.mark.cluster_sample
 def test_transactions_are_whole(server, mongo):
     for name in ("t", "u"):
-        mongo.shop[name].insert_many({"_id": number, "balance": 0} for number in range(300))
+        mongo.shop[name].insert_many(
+            {"_id": number, "balance": 0} for number in range(300)
+        )
     chance, is_over = random.Random(1), threading.Event()
 
     def transfer(session):
         count = chance.choice([1, 1, 300])
         for name, amount in [("t", 1), ("u", -1)]:
-            mongo.shop[name].update_many({"_id": {"$lt": count}}, {"$inc": {"balance": amount}}, session=session)
+            mongo.shop[name].update_many(
+                {"_id": {"$lt": count}}, {"$inc": {"balance": amount}}, session=session
+            )
 
     def write():
         while not is_over.wait(0.03):
@@ -99,11 +174,19 @@ def test_transactions_are_whole(server, mongo):
     (writer := threading.Thread(target=write)).start()
     try:
         server.run(mongo.source())
-        server.run(*(f"CREATE TABLE {name} (_id INT PRIMARY KEY, balance INT) WITH (snapshot.batch_size = 100) FROM shop TABLE '{name}'" for name in "tu"), "WAIT")
+        server.run(
+            *(
+                f"CREATE TABLE {name} (_id INT PRIMARY KEY, balance INT) WITH (snapshot.batch_size = 100) FROM shop TABLE '{name}'"
+                for name in "tu"
+            ),
+            "WAIT",
+        )
         for _ in range(2):
             seen = set()
             while len(seen) < 4:
-                [(credit, debit)] = server.rows("SELECT (SELECT sum(balance) FROM t), (SELECT -sum(balance) FROM u)")
+                [(credit, debit)] = server.rows(
+                    "SELECT (SELECT sum(balance) FROM t), (SELECT -sum(balance) FROM u)"
+                )
                 assert credit == debit
                 seen.add(credit)
                 server.run("FLUSH")
@@ -116,24 +199,40 @@ def test_transactions_are_whole(server, mongo):
 
 
 def test_change_events_have_the_document_of_their_time(server, mongo):
-    server.run(mongo.source(), "CREATE TABLE history (*) WITH (events = 'true') FROM shop TABLE 't'", "WAIT", "ALTER SOURCE shop PAUSE")
+    server.run(
+        mongo.source(),
+        "CREATE TABLE history (*) WITH (events = 'true') FROM shop TABLE 't'",
+        "WAIT",
+        "ALTER SOURCE shop PAUSE",
+    )
     mongo.shop.t.insert_one({"_id": 1, "n": 0})
     for _ in range(2):
         mongo.shop.t.update_one({}, {"$inc": {"n": 1}})
     mongo.shop.t.delete_one({})
     server.run("ALTER SOURCE shop RESUME")
-    server.expect("SELECT after #>> '{payload,n}' FROM history ORDER BY 1", [("0",), ("1",), ("2",), (None,)])
+    server.expect(
+        "SELECT after #>> '{payload,n}' FROM history ORDER BY 1",
+        [("0",), ("1",), ("2",), (None,)],
+    )
 
 
 def test_an_event_above_16_mb(server, mongo):
-    server.run(mongo.source(), "CREATE TABLE t (_id INT PRIMARY KEY, v TEXT) FROM shop TABLE 't'", "WAIT")
+    server.run(
+        mongo.source(),
+        "CREATE TABLE t (_id INT PRIMARY KEY, v TEXT) FROM shop TABLE 't'",
+        "WAIT",
+    )
     mongo.shop.t.insert_one({"_id": 1})
     mongo.shop.t.update_one({}, {"$set": {"v": "x" * ((16 << 20) - 100)}})
     server.expect("SELECT length(v) FROM t", [(str((16 << 20) - 100),)])
 
 
 def test_a_large_document_with_a_long_key(server, mongo):
-    server.run(mongo.source(), "CREATE TABLE t (_id TEXT PRIMARY KEY, w TEXT) FROM shop TABLE 't'", "WAIT")
+    server.run(
+        mongo.source(),
+        "CREATE TABLE t (_id TEXT PRIMARY KEY, w TEXT) FROM shop TABLE 't'",
+        "WAIT",
+    )
     length = (16 << 20) - 9100
     mongo.shop.t.insert_one({"_id": "k" * 9000})
     mongo.shop.t.update_one({}, {"$set": {"v": "x" * (length // 2)}})
@@ -148,8 +247,15 @@ def test_a_collection_that_is_replaced(server, mongo, removal):
     server.run(mongo.source())
     server.capture("t")
     follows(server, mongo)
-    {"drop": mongo.shop.t.drop, "rename": lambda: mongo.shop.t.rename("old"), "drop_database": lambda: mongo.client.drop_database("shop")}[removal]()
-    server.expect("SELECT count(*) FROM eddy_catalog.health WHERE name = 't' AND reason IS NOT NULL", [("1",)])
+    {
+        "drop": mongo.shop.t.drop,
+        "rename": lambda: mongo.shop.t.rename("old"),
+        "drop_database": lambda: mongo.client.drop_database("shop"),
+    }[removal]()
+    server.expect(
+        "SELECT count(*) FROM eddy_catalog.health WHERE name = 't' AND reason IS NOT NULL",
+        [("1",)],
+    )
     mongo.shop.t.insert_one({"_id": 2})
     server.run("ALTER TABLE t RESNAPSHOT")
     follows(server, mongo)
@@ -159,12 +265,17 @@ def test_a_collection_that_is_replaced(server, mongo, removal):
 
 def test_create_names_the_cause(server, mongo):
     mongo.shop.command("create", "v", viewOn="t")
-    mongo.shop.command("createUser", "old", pwd="p@ss", roles=["read"], mechanisms=["SCRAM-SHA-1"])
+    mongo.shop.command(
+        "createUser", "old", pwd="p@ss", roles=["read"], mechanisms=["SCRAM-SHA-1"]
+    )
     server.run(mongo.source().replace("//", "//old:p%40ss@"))
     assert "p%40ss" not in str(server.rows("SHOW CREATE SOURCE shop"))
     for statement, cause in [
         (mongo.source().replace(str(mongo.port), str(free_port())), "refused"),
-        (mongo.source(", username = 'old', password = 'wrong'"), "Authentication failed"),
+        (
+            mongo.source(", username = 'old', password = 'wrong'"),
+            "Authentication failed",
+        ),
         (mongo.source(parameters="?replicaSet=other"), "other"),
         (mongo.source(parameters="?readPreference=secondary"), "readpreference"),
         ("CREATE TABLE x (*) FROM shop TABLE 'missing'", "does not exist"),
@@ -172,17 +283,29 @@ def test_create_names_the_cause(server, mongo):
         ("CREATE TABLE x (_id DATE PRIMARY KEY) FROM shop TABLE 't'", "could merge"),
         ("CREATE TABLE x (id INT PRIMARY KEY) FROM shop TABLE 't'", "_id"),
     ]:
-        assert cause in server.refusal(statement.replace("SOURCE shop", "SOURCE other"))[1]
+        assert (
+            cause in server.refusal(statement.replace("SOURCE shop", "SOURCE other"))[1]
+        )
 
 
 @pytest.mark.full
 def test_tls_with_a_client_certificate(server, folder):
     certificates = Certificates(folder)
-    mongo = MongoDb("--tlsMode=allowTLS", f"--tlsCertificateKeyFile={certificates.bundle('server')}", f"--tlsCAFile={certificates.authority}")
-    mongo.client["$external"].command("createUser", "CN=client,O=client", roles=[{"role": "dbOwner", "db": "shop"}])
+    mongo = MongoDb(
+        "--tlsMode=allowTLS",
+        f"--tlsCertificateKeyFile={certificates.bundle('server')}",
+        f"--tlsCAFile={certificates.authority}",
+    )
+    mongo.client["$external"].command(
+        "createUser", "CN=client,O=client", roles=[{"role": "dbOwner", "db": "shop"}]
+    )
     mongo.shop.t.insert_one({"_id": 1})
     assert "certificate" in server.refusal(mongo.source(parameters="?tls=true"))[1]
-    server.run(mongo.source(f", {certificates.client_options()}", "?tls=true&authMechanism=MONGODB-X509"))
+    server.run(
+        mongo.source(
+            f", {certificates.client_options()}", "?tls=true&authMechanism=MONGODB-X509"
+        )
+    )
     server.capture("t")
     follows(server, mongo)
 

@@ -24,20 +24,40 @@ def sink(proxy, more="index = 't'"):
 
 
 def test_the_mapping_follows_the_columns(server, search, proxy):
-    server.run("CREATE TABLE t (id INT PRIMARY KEY, x FLOAT8, p NUMERIC, at TIMESTAMPTZ, local TIMESTAMP, day DATE, hour TIME, j JSONB, note TEXT)", sink(proxy))
-    server.run("""INSERT INTO t (id, x, p, j, note) VALUES (1, 1, 1, '{"a": 1}', '2024-01-01'), (3, 1, 1, '7', '')""", "FLUSH")
-    server.run("""INSERT INTO t VALUES (2, 1.9, 1.9, '2024-01-02 03:04:05.678901+01', '2024-01-02 03:04', '2024-01-02', '03:04', '{"a": {}}', E'two\\nwords')""")
-    assert until(lambda: search.documents("t"), lambda found: len(found) == 3)["2"]["j"] == {"a": {}}
+    server.run(
+        "CREATE TABLE t (id INT PRIMARY KEY, x FLOAT8, p NUMERIC, at TIMESTAMPTZ, local TIMESTAMP, day DATE, hour TIME, j JSONB, note TEXT)",
+        sink(proxy),
+    )
+    server.run(
+        """INSERT INTO t (id, x, p, j, note) VALUES (1, 1, 1, '{"a": 1}', '2024-01-01'), (3, 1, 1, '7', '')""",
+        "FLUSH",
+    )
+    server.run(
+        """INSERT INTO t VALUES (2, 1.9, 1.9, '2024-01-02 03:04:05.678901+01', '2024-01-02 03:04', '2024-01-02', '03:04', '{"a": {}}', E'two\\nwords')"""
+    )
+    assert until(lambda: search.documents("t"), lambda found: len(found) == 3)["2"][
+        "j"
+    ] == {"a": {}}
     condition = "x:>1.5 AND p:>1.5 AND at:>2024-01-01 AND local:>2024-01-01 AND day:>2024-01-01 AND note:words"
-    assert list(search.documents("t", query={"query_string": {"query": condition}})) == ["2"]
+    assert list(
+        search.documents("t", query={"query_string": {"query": condition}})
+    ) == ["2"]
 
 
 def test_bad_rows_are_rejected_one_by_one(server, search, proxy):
     search.call("PUT", "t", mappings={"properties": {"n": {"type": "byte"}}})
-    proxy.intercept = lambda body, forward: (413, b"") if len(body) > 5000 else forward()
-    server.run("CREATE TABLE t (_id TEXT PRIMARY KEY, n FLOAT8, v TEXT)", sink(proxy, "index = 't', primary_key = '_id'"))
+    proxy.intercept = lambda body, forward: (
+        (413, b"") if len(body) > 5000 else forward()
+    )
+    server.run(
+        "CREATE TABLE t (_id TEXT PRIMARY KEY, n FLOAT8, v TEXT)",
+        sink(proxy, "index = 't', primary_key = '_id'"),
+    )
     bad = "('', 1, ''), (repeat('k', 513), 1, ''), ('wide', 300, ''), ('fraction', 1.9, ''), ('large', 1, repeat('x', 6000))"
-    server.run(f"INSERT INTO t VALUES {bad} UNION ALL SELECT n::text, 1, '' FROM generate_series(1, 200) n", "FLUSH")
+    server.run(
+        f"INSERT INTO t VALUES {bad} UNION ALL SELECT n::text, 1, '' FROM generate_series(1, 200) n",
+        "FLUSH",
+    )
     server.run("DELETE FROM t WHERE _id IN ('wide', '1')")
     until(lambda: sorted(map(int, search.documents("t"))), list(range(2, 201)))
     server.expect(server.errors("s", "count(*)"), [("5",)])
@@ -45,10 +65,21 @@ def test_bad_rows_are_rejected_one_by_one(server, search, proxy):
 
 def test_a_replay_changes_nothing(server, search, proxy):
     search.call("PUT", "t", settings={"gc_deletes": "0s"})
-    server.run("CREATE TABLE t (a TEXT, b TEXT, PRIMARY KEY (a, b))", sink(proxy), "ALTER SINK s PAUSE")
-    server.run("INSERT INTO t VALUES ('a_b', 'c'), ('a', 'b_c'), ('x', 'y')", "FLUSH", "DELETE FROM t WHERE a = 'x'", "FLUSH")
+    server.run(
+        "CREATE TABLE t (a TEXT, b TEXT, PRIMARY KEY (a, b))",
+        sink(proxy),
+        "ALTER SINK s PAUSE",
+    )
+    server.run(
+        "INSERT INTO t VALUES ('a_b', 'c'), ('a', 'b_c'), ('x', 'y')",
+        "FLUSH",
+        "DELETE FROM t WHERE a = 'x'",
+        "FLUSH",
+    )
     answers = [(429, {}), None]
-    proxy.intercept = lambda body, forward: forward() and answers.pop() if b"external" in body and answers else forward()
+    proxy.intercept = lambda body, forward: (
+        forward() and answers.pop() if b"external" in body and answers else forward()
+    )
     server.run("ALTER SINK s RESUME")
     until(lambda: answers, [])
     server.expect("SELECT backlog, last_error FROM eddy_catalog.sinks", [("0", None)])
@@ -58,10 +89,23 @@ def test_a_replay_changes_nothing(server, search, proxy):
 
 def test_columns_choose_the_index_and_the_shard(server, search, proxy):
     server.run("CREATE TABLE t (id INT PRIMARY KEY, place TEXT)")
-    assert "part of primary_key" in server.refusal(sink(proxy, "index_column = 'place'"))[1]
+    assert (
+        "part of primary_key"
+        in server.refusal(sink(proxy, "index_column = 'place'"))[1]
+    )
     assert "401" in server.refusal(sink(proxy).replace("first", "wrong"))[1]
-    server.run(sink(proxy, "index_column = 'place', routing_column = 'id', primary_key = 'id,place'"))
-    server.run("INSERT INTO t VALUES (1, 'ta'), (2, '../_all')", "FLUSH", "UPDATE t SET place = 'tb' WHERE id = 1", "FLUSH")
+    server.run(
+        sink(
+            proxy,
+            "index_column = 'place', routing_column = 'id', primary_key = 'id,place'",
+        )
+    )
+    server.run(
+        "INSERT INTO t VALUES (1, 'ta'), (2, '../_all')",
+        "FLUSH",
+        "UPDATE t SET place = 'tb' WHERE id = 1",
+        "FLUSH",
+    )
     server.expect(server.errors("s", "count(*)"), [("1",)])
     until(lambda: len(search.call("GET", "t*")), 2)
     until(lambda: list(search.documents("t*")), ["1_tb"])
@@ -70,17 +114,33 @@ def test_columns_choose_the_index_and_the_shard(server, search, proxy):
 def test_appends_into_a_data_stream(server, search, proxy):
     search.call("PUT", "_index_template/logs", index_patterns=["logs"], data_stream={})
     answers = [None]
-    proxy.intercept = lambda body, forward: forward() and answers.pop() if b'"create"' in body and answers else forward()
-    server.run('CREATE TABLE t ("@timestamp" TIMESTAMPTZ) APPEND ONLY', sink(proxy, "index = 'logs'").replace("upsert", "append-only"))
+    proxy.intercept = lambda body, forward: (
+        forward() and answers.pop() if b'"create"' in body and answers else forward()
+    )
+    server.run(
+        'CREATE TABLE t ("@timestamp" TIMESTAMPTZ) APPEND ONLY',
+        sink(proxy, "index = 'logs'").replace("upsert", "append-only"),
+    )
     server.run("INSERT INTO t VALUES ('2024-01-01'), ('2024-01-01')")
     server.expect("SELECT delivered FROM eddy_catalog.sinks", [("2",)])
     assert (answers, len(search.documents("logs"))) == ([], 2)
-    assert "data stream" in server.refusal(sink(proxy, "index = 'logs', primary_key = '@timestamp'").replace("SINK s", "SINK keyed"))[1]
+    assert (
+        "data stream"
+        in server.refusal(
+            sink(proxy, "index = 'logs', primary_key = '@timestamp'").replace(
+                "SINK s", "SINK keyed"
+            )
+        )[1]
+    )
 
 
 def test_an_update_from_outside_and_a_rollover(server, search, proxy):
     search.call("PUT", "t-1", aliases={"parsed": {"is_write_index": True}})
-    server.run("CREATE TABLE t (id INT PRIMARY KEY)", sink(proxy, "index = 'parsed'"), "INSERT INTO t VALUES (1)")
+    server.run(
+        "CREATE TABLE t (id INT PRIMARY KEY)",
+        sink(proxy, "index = 'parsed'"),
+        "INSERT INTO t VALUES (1)",
+    )
     until(lambda: len(search.documents("parsed")), 1)
     search.call("POST", "parsed/_update_by_query")
     server.run("DELETE FROM t")
@@ -88,11 +148,15 @@ def test_an_update_from_outside_and_a_rollover(server, search, proxy):
     search.call("POST", "parsed/_rollover")
     server.restart()
     server.run("INSERT INTO t VALUES (2)")
-    server.expect("SELECT last_error LIKE '%several indexes%' FROM eddy_catalog.sinks", [("t",)])
+    server.expect(
+        "SELECT last_error LIKE '%several indexes%' FROM eddy_catalog.sinks", [("t",)]
+    )
 
 
 def test_a_document_of_a_newer_sink_is_not_skipped_in_silence(server, proxy):
-    server.run("CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)", sink(proxy))
+    server.run(
+        "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)", sink(proxy)
+    )
     server.expect("SELECT delivered FROM eddy_catalog.sinks", [("1",)])
     server.run(sink(proxy).replace("SINK s", "SINK newer"))
     server.expect("SELECT delivered FROM eddy_catalog.sinks", [("1",)] * 2)
@@ -103,28 +167,61 @@ def test_a_document_of_a_newer_sink_is_not_skipped_in_silence(server, proxy):
 @pytest.mark.parametrize(
     ("mapping", "of", "good", "bad"),
     [
-        ({"type": "scaled_float", "scaling_factor": 100}, "NUMERIC", "1.15", ["1.239", "1e30"]),
+        (
+            {"type": "scaled_float", "scaling_factor": 100},
+            "NUMERIC",
+            "1.15",
+            ["1.239", "1e30"],
+        ),
         ({"type": "half_float"}, "INT", "-2048", ["2049"]),
         ({"type": "float"}, "INT", "16777218", ["16777217"]),
         ({"type": "double"}, "BIGINT", "0", ["9007199254740993"]),
         ({"type": "boolean"}, "TEXT", "true", [""]),
-        ({"type": "keyword", "fields": {"n": {"type": "long"}}}, "TEXT", "1.0", ["9007199254740993.5", "1.55e1"]),
+        (
+            {"type": "keyword", "fields": {"n": {"type": "long"}}},
+            "TEXT",
+            "1.0",
+            ["9007199254740993.5", "1.55e1"],
+        ),
         ({"type": "integer_range"}, "JSONB", '{"gte": 1}', ['{"gte": 1.5}']),
     ],
 )
-def test_a_value_that_a_field_would_coerce(server, search, proxy, mapping, of, good, bad):
+def test_a_value_that_a_field_would_coerce(
+    server, search, proxy, mapping, of, good, bad
+):
     search.call("PUT", "t", mappings={"properties": {"v": mapping}})
-    server.run(f"CREATE TABLE t (id INT PRIMARY KEY, v {of})", sink(proxy), "INSERT INTO t VALUES " + ", ".join(map(str, enumerate([good, *bad]))))
+    server.run(
+        f"CREATE TABLE t (id INT PRIMARY KEY, v {of})",
+        sink(proxy),
+        "INSERT INTO t VALUES " + ", ".join(map(str, enumerate([good, *bad]))),
+    )
     server.expect(server.errors("s", "count(*)"), [(str(len(bad)),)])
     until(lambda: list(search.documents("t")), ["0"])
 
 
-def test_a_pipeline_rejects_rows_and_a_deleted_index_gets_its_mapping(server, search, proxy):
-    search.call("PUT", "_ingest/pipeline/p", processors=[{"convert": {"field": "v", "type": "integer"}}])
+def test_a_pipeline_rejects_rows_and_a_deleted_index_gets_its_mapping(
+    server, search, proxy
+):
+    search.call(
+        "PUT",
+        "_ingest/pipeline/p",
+        processors=[{"convert": {"field": "v", "type": "integer"}}],
+    )
     search.call("PUT", "t", settings={"default_pipeline": "p"})
-    server.run("CREATE TABLE t (id INT PRIMARY KEY, v TEXT)", sink(proxy), "INSERT INTO t VALUES (1, 'x'), (2, '2')")
+    server.run(
+        "CREATE TABLE t (id INT PRIMARY KEY, v TEXT)",
+        sink(proxy),
+        "INSERT INTO t VALUES (1, 'x'), (2, '2')",
+    )
     server.expect(server.errors("s", "count(*)"), [("1",)])
     server.expect("SELECT backlog FROM eddy_catalog.sinks", [("0",)])
     search.call("DELETE", "t")
-    server.run("INSERT INTO t VALUES (3, '2024-01-01')", "FLUSH", "INSERT INTO t VALUES (4, 'word')")
-    until(lambda: sorted(search.documents("t*")) if search.call("GET", "t*") else [], ["3", "4"])
+    server.run(
+        "INSERT INTO t VALUES (3, '2024-01-01')",
+        "FLUSH",
+        "INSERT INTO t VALUES (4, 'word')",
+    )
+    until(
+        lambda: sorted(search.documents("t*")) if search.call("GET", "t*") else [],
+        ["3", "4"],
+    )

@@ -1,4 +1,6 @@
-"""The console in Chromium, with accessibility checks. `CHROMIUM` can name the browser, and `CONSOLE_IMAGES` a folder for screenshots."""
+"""The console in Chromium, with accessibility checks. `CHROMIUM` can name the browser,
+and `CONSOLE_IMAGES` a folder for screenshots.
+"""
 
 import os
 from pathlib import Path
@@ -26,7 +28,11 @@ INSERT INTO stock VALUES ('lamp', 0), ('desk', 0), ('chair', 4)
 
 def drive(script, server, **variables):
     require("npm")
-    variables |= {"CHROMIUM": require(os.environ.get("CHROMIUM", "chromium")), "NODE_PATH": node_modules("console"), "ADDRESS": server.http}
+    variables |= {
+        "CHROMIUM": require(os.environ.get("CHROMIUM", "chromium")),
+        "NODE_PATH": node_modules("console"),
+        "ADDRESS": server.http,
+    }
     run_program("node", Path(__file__).with_name(script), **variables)
 
 
@@ -34,14 +40,28 @@ def drive(script, server, **variables):
 def test_workflows_from_an_empty_server(server, folder, broker):
     topic = broker.topic()
     broker.produce(topic, ['{"page": "/pricing", "ms": 12}'])
-    drive("workflows.js", server, FOLDER=folder, TOPIC=topic, BROKER=broker.config["bootstrap.servers"])
+    drive(
+        "workflows.js",
+        server,
+        FOLDER=folder,
+        TOPIC=topic,
+        BROKER=broker.config["bootstrap.servers"],
+    )
 
 
 def test_every_page_with_300_objects(server):
     server.run(*SHOP.split(";"))
-    server.run(f"CREATE SINK warehouse_webhook FROM stock_turnover WITH (connector = 'http', url = 'http://127.0.0.1:{free_port()}') FORMAT DEBEZIUM ENCODE JSON")
+    server.run(
+        f"CREATE SINK warehouse_webhook FROM stock_turnover WITH (connector = 'http', url = 'http://127.0.0.1:{free_port()}') FORMAT DEBEZIUM ENCODE JSON"
+    )
     server.run("CREATE SCHEMA tenants")
     for number in range(97):
         table = f"tenants.tenant_{number}"
-        server.run(f"CREATE TABLE {table} (n int)", *(f"CREATE MATERIALIZED VIEW {table}_{of} AS SELECT {of}(n) FROM {table}" for of in ("sum", "max")))
+        server.run(
+            f"CREATE TABLE {table} (n int)",
+            *(
+                f"CREATE MATERIALIZED VIEW {table}_{of} AS SELECT {of}(n) FROM {table}"
+                for of in ("sum", "max")
+            ),
+        )
     drive("layouts.js", server)

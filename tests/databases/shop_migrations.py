@@ -1,4 +1,6 @@
-"""Migrates a small shop with Django or Alembic: `shop_migrations.py TOOL URL`. It runs one migration for each line of its input."""
+"""Migrates a small shop with Django or Alembic: `shop_migrations.py TOOL URL`. It runs
+one migration for each line of its input.
+"""
 
 import sys
 from urllib.parse import urlsplit
@@ -38,12 +40,20 @@ def with_django(url):
     for operations in [
         [migrations.CreateModel("Item", fields)],
         [
-            migrations.AddField("Item", "sku", models.CharField(max_length=20, null=True)),
-            migrations.AddField("Item", "stock", models.IntegerField(default=3, null=True)),
+            migrations.AddField(
+                "Item", "sku", models.CharField(max_length=20, null=True)
+            ),
+            migrations.AddField(
+                "Item", "stock", models.IntegerField(default=3, null=True)
+            ),
         ],
         [migrations.RenameField("Item", "price", "amount")],
         [
-            migrations.AlterField("Item", "amount", models.DecimalField(max_digits=12, decimal_places=4, null=True)),
+            migrations.AlterField(
+                "Item",
+                "amount",
+                models.DecimalField(max_digits=12, decimal_places=4, null=True),
+            ),
             migrations.RunSQL(BACKFILL),
         ],
         [
@@ -71,12 +81,25 @@ def with_alembic(url):
         lambda op: op.create_table("shop_item", *columns),
         lambda op: [
             op.add_column("shop_item", column)
-            for column in (sa.Column("sku", sa.String(20)), sa.Column("stock", sa.Integer, server_default="3", nullable=False))
+            for column in (
+                sa.Column("sku", sa.String(20)),
+                sa.Column("stock", sa.Integer, server_default="3", nullable=False),
+            )
         ],
-        lambda op: op.alter_column("shop_item", "price", new_column_name="amount", existing_type=sa.Numeric(10, 2)),
-        lambda op: [op.alter_column("shop_item", "amount", type_=sa.Numeric(12, 4)), op.execute(BACKFILL)],
+        lambda op: op.alter_column(
+            "shop_item",
+            "price",
+            new_column_name="amount",
+            existing_type=sa.Numeric(10, 2),
+        ),
         lambda op: [
-            op.alter_column("shop_item", "id", type_=sa.BigInteger, existing_nullable=False),
+            op.alter_column("shop_item", "amount", type_=sa.Numeric(12, 4)),
+            op.execute(BACKFILL),
+        ],
+        lambda op: [
+            op.alter_column(
+                "shop_item", "id", type_=sa.BigInteger, existing_nullable=False
+            ),
             op.alter_column("shop_item", "kind", type_=sa.Text),
         ],
         lambda op: op.drop_column("shop_item", "legacy"),
@@ -87,5 +110,9 @@ def with_alembic(url):
 
 
 if __name__ == "__main__":
-    for _ in zip(sys.stdin, {"django": with_django, "alembic": with_alembic}[sys.argv[1]](sys.argv[2]), strict=False):
+    for _ in zip(
+        sys.stdin,
+        {"django": with_django, "alembic": with_alembic}[sys.argv[1]](sys.argv[2]),
+        strict=False,
+    ):
         print("done", flush=True)

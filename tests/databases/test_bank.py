@@ -1,4 +1,6 @@
-"""pgbench's bank under kills of both sides: every read must see whole transactions. `BANK_SECONDS` and `BANK_SCALE` make it larger."""
+"""pgbench's bank under kills of both sides: every read must see whole transactions.
+`BANK_SECONDS` and `BANK_SCALE` make it larger.
+"""
 
 import contextlib
 import os
@@ -16,8 +18,12 @@ from harness import IS_CLUSTER, MariaDb, MySql, Postgres
 
 pytestmark = [pytest.mark.cluster_nightly, pytest.mark.long]
 
-# A cluster shows a new state with each checkpoint, not with each barrier, so it needs longer for as many states.
-SECONDS, SCALE = float(os.environ.get("BANK_SECONDS", "45" if IS_CLUSTER else "15")), int(os.environ.get("BANK_SCALE", "1"))
+# A cluster shows a new state with each checkpoint, not with each barrier, so it needs
+# longer for as many states.
+SECONDS, SCALE = (
+    float(os.environ.get("BANK_SECONDS", "45" if IS_CLUSTER else "15")),
+    int(os.environ.get("BANK_SCALE", "1")),
+)
 TABLES = ["pgbench_accounts", "pgbench_tellers", "pgbench_branches", "pgbench_history"]
 VIEWS = {
     "accounts": "SELECT bid, sum(abalance) total FROM pgbench_accounts GROUP BY bid",
@@ -47,15 +53,38 @@ def create_bank(database):
 
 
 def transfer(database, stop, seed):
-    """Runs pgbench, or its transaction against MySQL, until it is told to stop. It comes back after a kill."""
+    """Runs pgbench, or its transaction against MySQL, until it is told to stop. It
+    comes back after a kill.
+    """
     chance = random.Random(seed)
     while not stop.wait(0.1):
         if isinstance(database, Postgres):
-            subprocess.run([database.programs / "pgbench", "-n", "-c", "2", "-T", "2", "-R", "500", database.url], capture_output=True, check=False)
+            subprocess.run(
+                [
+                    database.programs / "pgbench",
+                    "-n",
+                    "-c",
+                    "2",
+                    "-T",
+                    "2",
+                    "-R",
+                    "500",
+                    database.url,
+                ],
+                capture_output=True,
+                check=False,
+            )
             continue
-        with contextlib.suppress(pymysql.Error), database.connect(client_flag=pymysql.constants.CLIENT.MULTI_STATEMENTS) as connection:
+        with (
+            contextlib.suppress(pymysql.Error),
+            database.connect(
+                client_flag=pymysql.constants.CLIENT.MULTI_STATEMENTS
+            ) as connection,
+        ):
             while not stop.wait(0.002):
-                account, teller, branch = (chance.randint(1, count * SCALE) for count in (100_000, 10, 1))
+                account, teller, branch = (
+                    chance.randint(1, count * SCALE) for count in (100_000, 10, 1)
+                )
                 delta = chance.randint(-5000, 5000)
                 with connection.cursor() as cursor:
                     cursor.execute(f"""BEGIN; UPDATE pgbench_accounts SET abalance = abalance + {delta} WHERE aid = {account};
@@ -64,25 +93,43 @@ def transfer(database, stop, seed):
                         INSERT INTO pgbench_history VALUES ({teller}, {branch}, {account}, {delta}, now(6)); COMMIT""")
 
 
-@pytest.mark.parametrize("kind", [Postgres, pytest.param(MySql, marks=pytest.mark.nightly), pytest.param(MariaDb, marks=pytest.mark.nightly)])
+@pytest.mark.parametrize(
+    "kind",
+    [
+        Postgres,
+        pytest.param(MySql, marks=pytest.mark.nightly),
+        pytest.param(MariaDb, marks=pytest.mark.nightly),
+    ],
+)
 @pytest.mark.full
 def test_balances_agree_at_every_read(kind, server):
     database = kind()
     database.use("bank")
     create_bank(database)
     stop = threading.Event()
-    writers = [threading.Thread(target=transfer, args=[database, stop, seed]) for seed in range(2)]
+    writers = [
+        threading.Thread(target=transfer, args=[database, stop, seed])
+        for seed in range(2)
+    ]
     for writer in writers:
         writer.start()
     try:
         server.run(database.source())
         server.capture(*TABLES)
-        server.run("WAIT", *(f"CREATE MATERIALIZED VIEW {name} AS {query}" for name, query in VIEWS.items()))
+        server.run(
+            "WAIT",
+            *(
+                f"CREATE MATERIALIZED VIEW {name} AS {query}"
+                for name, query in VIEWS.items()
+            ),
+        )
         seen, reads, retained = set(), 0, 0
         for round_number in range(7):
             if round_number == 3:
                 # A table that is copied again stays consistent with the others.
-                server.run("SET background_ddl = on", "ALTER TABLE pgbench_accounts RESNAPSHOT")
+                server.run(
+                    "SET background_ddl = on", "ALTER TABLE pgbench_accounts RESNAPSHOT"
+                )
             end = time.monotonic() + SECONDS / 7
             while time.monotonic() < end:
                 with contextlib.suppress(psycopg.errors.SerializationFailure):
@@ -90,7 +137,15 @@ def test_balances_agree_at_every_read(kind, server):
                     assert len(set(balances)) == 1, balances
                     seen.add(balances)
                     reads += 1
-                retained = max(retained, int(server.rows("SELECT retained_bytes FROM eddy_catalog.cdc_sources")[0][0] or 0))
+                retained = max(
+                    retained,
+                    int(
+                        server.rows(
+                            "SELECT retained_bytes FROM eddy_catalog.cdc_sources"
+                        )[0][0]
+                        or 0
+                    ),
+                )
                 time.sleep(0.01)
             if round_number < 6 and round_number % 2:
                 database.kill()
@@ -106,7 +161,9 @@ def test_balances_agree_at_every_read(kind, server):
     for name, query in VIEWS.items():
         server.follows(database, f"SELECT * FROM {name}", query)
     transactions = database.value("SELECT count(*) FROM pgbench_history")
-    print(f"{database.value('SELECT version()')}: {transactions} transactions, {reads} reads of {len(seen)} states, at most {retained >> 20} MiB retained")
+    print(
+        f"{database.value('SELECT version()')}: {transactions} transactions, {reads} reads of {len(seen)} states, at most {retained >> 20} MiB retained"
+    )
     assert len(seen) > 10 and retained < 256 << 20
     server.run("UPDATE pgbench_accounts SET abalance = abalance + 1 WHERE aid = 4711")
     assert server.verified("pgbench_accounts") == [("different", "(aid)=(4711)")]

@@ -25,8 +25,16 @@ def test_tables_follow_through_drops_rescales_and_the_loss_of_nodes(postgres, se
             server.follows(postgres, f"SELECT * FROM {table}")
 
     # Without a key, a table has no queue for statements, which would be on the source's node.
-    postgres.run("CREATE TABLE a (k INT)", "ALTER TABLE a REPLICA IDENTITY FULL", *(f"CREATE TABLE {table} (k INT PRIMARY KEY)" for table in "bcd"))
-    server.run("SET statement_timeout = '60s'", "CREATE TABLE ordinary (k INT PRIMARY KEY)", postgres.source())
+    postgres.run(
+        "CREATE TABLE a (k INT)",
+        "ALTER TABLE a REPLICA IDENTITY FULL",
+        *(f"CREATE TABLE {table} (k INT PRIMARY KEY)" for table in "bcd"),
+    )
+    server.run(
+        "SET statement_timeout = '60s'",
+        "CREATE TABLE ordinary (k INT PRIMARY KEY)",
+        postgres.source(),
+    )
     for count, table in enumerate(TABLES, 1):
         server.capture(table)
         all_follow(*TABLES[:count])
@@ -38,14 +46,19 @@ def test_tables_follow_through_drops_rescales_and_the_loss_of_nodes(postgres, se
     server.run(f"DROP TABLE {dropped}")
     all_follow(*(table for table in TABLES if table != dropped))
     server.capture(dropped)
-    server.run("CREATE MATERIALIZED VIEW joined AS SELECT count(*) FROM a FULL JOIN b USING (k)", "ALTER MATERIALIZED VIEW joined SET PARALLELISM = 3")
+    server.run(
+        "CREATE MATERIALIZED VIEW joined AS SELECT count(*) FROM a FULL JOIN b USING (k)",
+        "ALTER MATERIALIZED VIEW joined SET PARALLELISM = 3",
+    )
     all_follow(*TABLES)
     server.restart()
     all_follow(*TABLES)
     if IS_CLUSTER:
         server.processes[1].kill()
         all_follow(*TABLES)
-    server.follows(postgres, "SELECT * FROM joined", "SELECT count(*) FROM a FULL JOIN b USING (k)")
+    server.follows(
+        postgres, "SELECT * FROM joined", "SELECT count(*) FROM a FULL JOIN b USING (k)"
+    )
 
 
 @pytest.mark.skipif(not IS_CLUSTER, reason="needs a cluster")
@@ -53,7 +66,10 @@ def test_wait_outlasts_the_loss_of_a_node(postgres, server):
     postgres.run("CREATE TABLE a (k INT PRIMARY KEY)", "INSERT INTO a VALUES (1)")
     server.run(postgres.source())
     server.capture("a")
-    server.run("CREATE MATERIALIZED VIEW v AS SELECT k, count(*) FROM a GROUP BY k", "ALTER MATERIALIZED VIEW v SET PARALLELISM = 3")
+    server.run(
+        "CREATE MATERIALIZED VIEW v AS SELECT k, count(*) FROM a GROUP BY k",
+        "ALTER MATERIALIZED VIEW v SET PARALLELISM = 3",
+    )
     server.processes[1].send_signal(signal.SIGSTOP)
     server.run("WAIT")
     server.processes[1].kill()
@@ -66,7 +82,11 @@ def test_a_migration_ends_after_its_source_has_moved(postgres, server, keeps_loc
     if keeps_locks:
         # The node with the locks now has more shards, so the source starts on the other.
         server.run("CREATE TABLE ordinary (k INT PRIMARY KEY)")
-    postgres.run("CREATE TABLE a (k INT PRIMARY KEY)", "ALTER TABLE a REPLICA IDENTITY FULL", "INSERT INTO a VALUES (1)")
+    postgres.run(
+        "CREATE TABLE a (k INT PRIMARY KEY)",
+        "ALTER TABLE a REPLICA IDENTITY FULL",
+        "INSERT INTO a VALUES (1)",
+    )
     server.run(postgres.source())
     server.capture("a")
     node = dict(server.rows(NODES))["shop"]
@@ -76,7 +96,10 @@ def test_a_migration_ends_after_its_source_has_moved(postgres, server, keeps_loc
     with postgres.connect() as writer, writer.transaction():
         writer.execute("INSERT INTO a VALUES (1)")
         server.run("ALTER SOURCE shop RESUME")
-        server.expect("SELECT count(*) FROM eddy_catalog.sources s WHERE s::text ~ 'waiting for a transaction'", [("1",)])
+        server.expect(
+            "SELECT count(*) FROM eddy_catalog.sources s WHERE s::text ~ 'waiting for a transaction'",
+            [("1",)],
+        )
         server.run(f"ALTER SYSTEM DRAIN NODE {node}")
         until(lambda: dict(server.rows(NODES)).get("shop", node) != node, True)
     server.follows(postgres, "SELECT * FROM a")
@@ -84,12 +107,22 @@ def test_a_migration_ends_after_its_source_has_moved(postgres, server, keeps_loc
 
 @pytest.mark.cluster_full
 def test_a_migration_waits_for_the_deletes_of_a_sink_on_any_node(postgres, server):
-    postgres.run(*(f"CREATE TABLE {table} (id INT PRIMARY KEY, v INT); INSERT INTO {table} VALUES (1, 1), (2, 2)" for table in TABLES))
+    postgres.run(
+        *(
+            f"CREATE TABLE {table} (id INT PRIMARY KEY, v INT); INSERT INTO {table} VALUES (1, 1), (2, 2)"
+            for table in TABLES
+        )
+    )
     server.run(postgres.source())
     server.capture(*TABLES)
     for table in TABLES:
-        server.run(f"CREATE SINK {table}_sink FROM {table} {postgres.sink(f'{table}_target', auto__schema__change='true', **UPSERT)}")
-        until(lambda table=table: postgres.value(f"SELECT count(*) FROM {table}_target"), "2")
+        server.run(
+            f"CREATE SINK {table}_sink FROM {table} {postgres.sink(f'{table}_target', auto__schema__change='true', **UPSERT)}"
+        )
+        until(
+            lambda table=table: postgres.value(f"SELECT count(*) FROM {table}_target"),
+            "2",
+        )
     for table in TABLES:
         server.run(f"ALTER SINK {table}_sink PAUSE")
         postgres.run(f"DELETE FROM {table} WHERE id = 1")

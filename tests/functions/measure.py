@@ -1,4 +1,6 @@
-"""Rows per CPU-second of an addition in a view, in each language, beside RisingWave's `arrow-udf` server."""
+"""Rows per CPU-second of an addition in a view, in each language, beside RisingWave's
+`arrow-udf` server.
+"""
 
 import argparse
 import os
@@ -45,21 +47,48 @@ def settled(*roots):
 
 def main(rows, folder):
     server = Server(folder, EDDYLINE_PYTHON=function_python())
-    flight = FunctionServer("@udf(['BIGINT', 'BIGINT'], 'BIGINT')\ndef plus(a, b): return a + b")
+    flight = FunctionServer(
+        "@udf(['BIGINT', 'BIGINT'], 'BIGINT')\ndef plus(a, b): return a + b"
+    )
     ours = [process.pid for process in server.processes]
-    print("| Input | Function | M rows per CPU-second | Times the link | Times its server alone |\n|---|---|--:|--:|--:|")
+    print(
+        "| Input | Function | M rows per CPU-second | Times the link | Times its server alone |\n|---|---|--:|--:|--:|"
+    )
     for label, (kind, volatility) in TABLES.items():
-        server.run(f"CREATE TABLE t (a bigint {'' if kind else 'PRIMARY KEY'}, b bigint) {kind}")
-        server.run(*(f"INSERT INTO t SELECT i, i % 1000 FROM generate_series({first}, {first + 499_999}) i" for first in range(0, rows, 500_000)))
-        for name, rest in {"USING LINK": f"USING LINK '{flight.url}'", **FUNCTIONS}.items():
-            server.run(f"CREATE FUNCTION plus(a bigint, b bigint) RETURNS bigint {volatility} {rest}", "SELECT plus(1, 2)", "FLUSH")
+        server.run(
+            f"CREATE TABLE t (a bigint {'' if kind else 'PRIMARY KEY'}, b bigint) {kind}"
+        )
+        server.run(
+            *(
+                f"INSERT INTO t SELECT i, i % 1000 FROM generate_series({first}, {first + 499_999}) i"
+                for first in range(0, rows, 500_000)
+            )
+        )
+        for name, rest in {
+            "USING LINK": f"USING LINK '{flight.url}'",
+            **FUNCTIONS,
+        }.items():
+            server.run(
+                f"CREATE FUNCTION plus(a bigint, b bigint) RETURNS bigint {volatility} {rest}",
+                "SELECT plus(1, 2)",
+                "FLUSH",
+            )
             before, served = settled(*ours), cpu_seconds(flight.process.pid)
-            server.run("CREATE MATERIALIZED VIEW v AS SELECT sum(plus(a, b)) FROM t", "FLUSH")
-            used, served = settled(*ours) - before, cpu_seconds(flight.process.pid) - served
-            assert server.rows("SELECT * FROM v") == server.rows("SELECT sum(a + b) FROM t")
+            server.run(
+                "CREATE MATERIALIZED VIEW v AS SELECT sum(plus(a, b)) FROM t", "FLUSH"
+            )
+            used, served = (
+                settled(*ours) - before,
+                cpu_seconds(flight.process.pid) - served,
+            )
+            assert server.rows("SELECT * FROM v") == server.rows(
+                "SELECT sum(a + b) FROM t"
+            )
             if name == "USING LINK":
                 link, alone = used + served, served
-            print(f"| {label} | {name} | {rows / (used + served) / 1e6:.2f} | {link / (used + served):.1f} | {alone / (used + served):.1f} |")
+            print(
+                f"| {label} | {name} | {rows / (used + served) / 1e6:.2f} | {link / (used + served):.1f} | {alone / (used + served):.1f} |"
+            )
             server.run("DROP FUNCTION plus CASCADE")
         server.run("DROP TABLE t")
 

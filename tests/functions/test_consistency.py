@@ -1,7 +1,10 @@
-"""Views over functions that give another result each time, and that fail, under changes, kills, rescaling and outages.
+"""Views over functions that give another result each time, and that fail, under
+changes, kills, rescaling and outages.
 
-The results of `f` depend on a generation, which a file holds and the test advances. Each row records the generation of its arguments, so
-PostgreSQL can compute what must be stored. The results of `chance` are random, so its views are checked only for what must always hold.
+The results of `f` depend on a generation, which a file holds and the test advances.
+Each row records the generation of its arguments, so PostgreSQL can compute what must be
+stored. The results of `chance` are random, so its views are checked only for what must
+always hold.
 """
 
 import os
@@ -66,7 +69,10 @@ def f(x):
 def with_calls(query, call):
     def replaced(match):
         tables = match[1].split(", ")
-        return call(" * 31 + ".join(f"{table}.version" for table in tables), f"greatest({', '.join(f'{table}.generation' for table in tables)})")
+        return call(
+            " * 31 + ".join(f"{table}.version" for table in tables),
+            f"greatest({', '.join(f'{table}.generation' for table in tables)})",
+        )
 
     return re.sub(r"\bf\(([ab, ]+)\)", replaced, query)
 
@@ -83,10 +89,15 @@ class Workload:
         self.path.with_suffix(".new").replace(self.path)
 
     def wait_for_calls(self):
-        """A backlog may not show in its view, and must end in its generation. A restarted job reports it once it runs and has had a barrier."""
+        """A backlog may not show in its view, and must end in its generation. A
+        restarted job reports it once it runs and has had a barrier.
+        """
         for _ in range(2):
             self.server.run("FLUSH")
-            self.server.expect("SELECT name FROM eddy_catalog.jobs WHERE status <> 'running' OR reason IS NOT NULL", [])
+            self.server.expect(
+                "SELECT name FROM eddy_catalog.jobs WHERE status <> 'running' OR reason IS NOT NULL",
+                [],
+            )
 
     def run(self, *statements):
         self.server.run("BEGIN", *statements, "COMMIT")
@@ -95,13 +106,20 @@ class Workload:
     def change(self, rng):
         statements = []
         for _ in range(rng.randint(1, 6)):
-            table, row, k = rng.choice("ab"), rng.randrange(12), rng.choice(["NULL", 0, 1, 2, 3])
+            table, row, k = (
+                rng.choice("ab"),
+                rng.randrange(12),
+                rng.choice(["NULL", 0, 1, 2, 3]),
+            )
             self.version += 1
             upsert = (
                 f"INSERT INTO {table} VALUES ({row}, {k}, {self.version}, {self.generation}, 0) ON CONFLICT (id) "
                 "DO UPDATE SET k = excluded.k, version = excluded.version, generation = excluded.generation"
             )
-            others = [f"DELETE FROM {table} WHERE id = {row}", f"UPDATE {table} SET note = note + 1 WHERE id >= {row}"]
+            others = [
+                f"DELETE FROM {table} WHERE id = {row}",
+                f"UPDATE {table} SET note = note + 1 WHERE id >= {row}",
+            ]
             statements.append(rng.choice([upsert, upsert, upsert, *others]))
         self.run(*statements)
 
@@ -131,9 +149,16 @@ def test_views_equal_their_queries_over_the_stored_results(server, postgres, tmp
     views = {f"v{at}": query for at, query in enumerate(QUERIES)}
     for at, (view, query) in enumerate(views.items()):
         name = ["served", "f"][at % 2]
-        server.run(f"CREATE MATERIALIZED VIEW {view} AS {with_calls(query, lambda x, _, name=name: f'{name}({x})')}")
+        server.run(
+            f"CREATE MATERIALIZED VIEW {view} AS {with_calls(query, lambda x, _, name=name: f'{name}({x})')}"
+        )
     randoms = [f"random{at}" for at in range(len(RANDOM_QUERIES))]
-    server.run(*(f"CREATE MATERIALIZED VIEW {view} AS {query}" for view, query in zip(randoms, RANDOM_QUERIES, strict=True)))
+    server.run(
+        *(
+            f"CREATE MATERIALIZED VIEW {view} AS {query}"
+            for view, query in zip(randoms, RANDOM_QUERIES, strict=True)
+        )
+    )
 
     for seed in SEEDS:
         rng = random.Random(seed)
@@ -145,17 +170,29 @@ def test_views_equal_their_queries_over_the_stored_results(server, postgres, tmp
         if seed % 12 == 2 or is_outage and rng.random() < 0.5:
             server.restart()
         if seed % 4 == 1:
-            server.run(f"ALTER MATERIALIZED VIEW {rng.choice([*views, *randoms])} SET PARALLELISM = {rng.randint(1, 3)}")
+            server.run(
+                f"ALTER MATERIALIZED VIEW {rng.choice([*views, *randoms])} SET PARALLELISM = {rng.randint(1, 3)}"
+            )
         if is_empty := seed % 12 == 11:
             workload.run("DELETE FROM a", "DELETE FROM b")
         if is_outage:
             flight.start()
         workload.wait_for_calls()
         for view, query in views.items():
-            expected = sorted(postgres.rows(with_calls(query, lambda x, generation: f"f({x}, {generation})")), key=repr)
-            server.expect(f"SELECT * FROM {view}", lambda rows, expected=expected: sorted(rows, key=repr) == expected)
+            expected = sorted(
+                postgres.rows(
+                    with_calls(query, lambda x, generation: f"f({x}, {generation})")
+                ),
+                key=repr,
+            )
+            server.expect(
+                f"SELECT * FROM {view}",
+                lambda rows, expected=expected: sorted(rows, key=repr) == expected,
+            )
         for invariant in INVARIANTS:
             server.expect(invariant, [("t",)])
         if is_empty:
-            assert [server.rows(f"SELECT * FROM {view}") for view in randoms] == [[]] * 7 + [[(None, "0")]], seed
+            assert [server.rows(f"SELECT * FROM {view}") for view in randoms] == [
+                []
+            ] * 7 + [[(None, "0")]], seed
         workload.advance()

@@ -1,4 +1,6 @@
-"""Functions that throw, loop, allocate, crash or return nonsense, and servers and workers that are absent."""
+"""Functions that throw, loop, allocate, crash or return nonsense, and servers and
+workers that are absent.
+"""
 
 import os
 import signal
@@ -19,7 +21,10 @@ FAULTS = {
         ("throw new RangeError('no')", "RangeError: no"),
         ("for (;;) try { for (;;); } catch {}", "stopped after 500 ms"),
         ("/(a+)+$/.test('a'.repeat(50) + 'b')", "stopped after 500 ms"),
-        ("for (globalThis.all = []; ; ) all.push(new Uint8Array(1e7))", "MiB of memory"),
+        (
+            "for (globalThis.all = []; ; ) all.push(new Uint8Array(1e7))",
+            "MiB of memory",
+        ),
         ("Array(2 ** 32 - 1).reverse()", "too long"),
         ("(function again() { again() + 1 })()", "stack"),
         ("return 1.5", "returned 1.5"),
@@ -44,7 +49,11 @@ FAULTS = {
 def faulty(language):
     cases = enumerate((code for code, _ in FAULTS[language]), 1)
     if language == "python":
-        return "import os, sys, time\ndef f(x):\n" + "".join(f"    if x == {at}: {code}\n" for at, code in cases) + "    return x"
+        return (
+            "import os, sys, time\ndef f(x):\n"
+            + "".join(f"    if x == {at}: {code}\n" for at, code in cases)
+            + "    return x"
+        )
     return "".join(f"if (x == {at}) {{ {code} }}\n" for at, code in cases) + "return x"
 
 
@@ -58,7 +67,10 @@ def test_a_faulty_row_is_null_in_a_view_and_fails_a_statement(server, language):
         "CREATE MATERIALIZED VIEW v AS SELECT x, f(x) FROM t",
         "INSERT INTO t SELECT generate_series(-20, 30)",
     )
-    server.expect("SELECT x, f FROM v ORDER BY x", [(str(x), None if 1 <= x <= len(faults) else str(x)) for x in range(-20, 31)])
+    server.expect(
+        "SELECT x, f FROM v ORDER BY x",
+        [(str(x), None if 1 <= x <= len(faults) else str(x)) for x in range(-20, 31)],
+    )
     server.expect(server.errors("v", "count(*)"), [(str(len(faults)),)])
     recorded = dict(server.rows(server.errors("v", "row::jsonb ->> 'x', message")))
     for x, (code, message) in enumerate(faults, 1):
@@ -66,24 +78,42 @@ def test_a_faulty_row_is_null_in_a_view_and_fails_a_statement(server, language):
         if "10**15" not in code:
             found = server.refusal(f"SELECT f(x) FROM t WHERE x IN (0, {x})")
             assert (found[0], message in found[1]) == ("38000", True), found
-    assert {"python": "if x == 1: 1 / 0", "javascript": "(f:1:"}[language] in server.refusal("SELECT f(1)")[1]
+    assert {"python": "if x == 1: 1 / 0", "javascript": "(f:1:"}[
+        language
+    ] in server.refusal("SELECT f(1)")[1]
     server.run("DELETE FROM t")
     server.expect("SELECT count(*) FROM v", [("0",)])
     server.expect(HEALTH, [("healthy", "")])
 
 
 def test_functions_of_columns_fail_by_row(server):
-    server.run("CREATE TABLE t (x int PRIMARY KEY)", "INSERT INTO t SELECT generate_series(1, 100)")
+    server.run(
+        "CREATE TABLE t (x int PRIMARY KEY)",
+        "INSERT INTO t SELECT generate_series(1, 100)",
+    )
     for language, throwing, short in [
-        ("python", "def f(xs): return [1 // (x - 7) for x in xs.to_pylist()]", "def f(xs): return [1] * (len(xs) + 1)"),
-        ("javascript", "if (x.includes(7)) throw Error(); return x", "return [...x, 1]"),
+        (
+            "python",
+            "def f(xs): return [1 // (x - 7) for x in xs.to_pylist()]",
+            "def f(xs): return [1] * (len(xs) + 1)",
+        ),
+        (
+            "javascript",
+            "if (x.includes(7)) throw Error(); return x",
+            "return [...x, 1]",
+        ),
     ]:
-        for body, nulls, message in [(throwing, 1, "failed"), (short, 100, "values for")]:
+        for body, nulls, message in [
+            (throwing, 1, "failed"),
+            (short, 100, "values for"),
+        ]:
             server.run(
                 f"CREATE FUNCTION f(x int) RETURNS int LANGUAGE {language} AS $${body}$$ WITH (batch = true)",
                 "CREATE MATERIALIZED VIEW v AS SELECT x, f(x) FROM t",
             )
-            assert server.rows("SELECT count(*), count(*) - count(f) FROM v") == [("100", str(nulls))]
+            assert server.rows("SELECT count(*), count(*) - count(f) FROM v") == [
+                ("100", str(nulls))
+            ]
             assert message in server.refusal("SELECT f(x) FROM t")[1]
             server.run("DROP FUNCTION f CASCADE")
 
@@ -97,17 +127,31 @@ def test_a_looping_function_holds_up_neither_writers_nor_its_removal(server):
         "CREATE MATERIALIZED VIEW other AS SELECT count(*) FROM t",
         *(f"INSERT INTO t VALUES ({x})" for x in range(50)),
     )
-    assert server.rows("SELECT count, (SELECT count(*) FROM v) FROM other") == [("50", "0")]
+    assert server.rows("SELECT count, (SELECT count(*) FROM v) FROM other") == [
+        ("50", "0")
+    ]
     server.expect(HEALTH, STALLED)
     server.run("SET statement_timeout = '200ms'")
     assert server.refusal("SELECT f(x) FROM t")[0] == "57014"
-    server.run("RESET statement_timeout", "CREATE OR REPLACE FUNCTION f(x int) RETURNS int LANGUAGE javascript AS 'return x'")
+    server.run(
+        "RESET statement_timeout",
+        "CREATE OR REPLACE FUNCTION f(x int) RETURNS int LANGUAGE javascript AS 'return x'",
+    )
     assert server.rows("SELECT count(*), sum(f) FROM v") == [("50", "1225")]
     threads = Path(f"/proc/{server.process.pid}/task")
-    until(lambda: [stat for stat in threads.glob("*/stat") if "(javascript) R" in stat.read_text()], [])
+    until(
+        lambda: [
+            stat
+            for stat in threads.glob("*/stat")
+            if "(javascript) R" in stat.read_text()
+        ],
+        [],
+    )
 
 
-def test_an_immutable_function_that_failed_is_not_called_for_the_retraction(server, tmp_path):
+def test_an_immutable_function_that_failed_is_not_called_for_the_retraction(
+    server, tmp_path
+):
     flag = tmp_path / "fails"
     server.run(
         f"CREATE FUNCTION f(x int) RETURNS int IMMUTABLE LANGUAGE python AS $$\nimport os\ndef f(x): return x // (not os.path.exists('{flag}'))$$",
@@ -134,14 +178,22 @@ def test_a_killed_or_absent_worker_gives_no_null(server, tmp_path):
     )
     os.kill(int(server.rows("SELECT f FROM v")[0][0]), signal.SIGKILL)
     server.run("INSERT INTO t VALUES (2)")
-    workers = [Path(f"/proc/{pid}/cmdline") for (pid,) in server.rows("SELECT f FROM v")]
+    workers = [
+        Path(f"/proc/{pid}/cmdline") for (pid,) in server.rows("SELECT f FROM v")
+    ]
     assert len(set(workers)) == 2
     server.kill()
-    until(lambda: any(worker.exists() and worker.read_bytes() for worker in workers), False)
+    until(
+        lambda: any(worker.exists() and worker.read_bytes() for worker in workers),
+        False,
+    )
     server.start(EDDYLINE_PYTHON=str(tmp_path / "absent"))
     server.run("INSERT INTO t VALUES (3)")
     server.expect(HEALTH, STALLED)
-    assert ("--python" in server.refusal("SELECT f(1)")[1], server.rows("SELECT count(*) FROM v")) == (True, [("2",)])
+    assert (
+        "--python" in server.refusal("SELECT f(1)")[1],
+        server.rows("SELECT count(*) FROM v"),
+    ) == (True, [("2",)])
     server.restart()
     server.expect("SELECT count(*), count(f) FROM v", [("3", "3")])
 
@@ -166,29 +218,54 @@ def test_a_function_server(server):
         "CREATE MATERIALIZED VIEW v AS SELECT id, f(x) FROM t",
         "INSERT INTO t SELECT i, i FROM generate_series(0, 3) i",
     )
-    assert server.rows("""SELECT (wrap(1.250, '{"a": 1}', '{b}')).*""") == [("2.500", '[{"a": 1}, ["b"]]')]
+    assert server.rows("""SELECT (wrap(1.250, '{"a": 1}', '{b}')).*""") == [
+        ("2.500", '[{"a": 1}, ["b"]]')
+    ]
     before = [("0", None), ("1", "12"), ("2", "6"), ("3", "4")]
     assert server.rows("SELECT * FROM v ORDER BY id") == before
     assert "ZeroDivisionError" in server.refusal("SELECT f(0)")[1]
     assert server.refusal("SELECT f(-1)")[0] == "38000"
-    assert "has no function" in server.refusal(f"CREATE FUNCTION absent(int) RETURNS int {link}")[1]
-    assert "takes (integer) and returns (integer)" in server.refusal(f"CREATE FUNCTION inverse(text) RETURNS int {link}")[1]
+    assert (
+        "has no function"
+        in server.refusal(f"CREATE FUNCTION absent(int) RETURNS int {link}")[1]
+    )
+    assert (
+        "takes (integer) and returns (integer)"
+        in server.refusal(f"CREATE FUNCTION inverse(text) RETURNS int {link}")[1]
+    )
 
     flight.kill()
-    server.run("UPDATE t SET x = x + 1", "INSERT INTO t SELECT i, 1 FROM generate_series(4, 30003) i", "DELETE FROM t WHERE id = 3")
+    server.run(
+        "UPDATE t SET x = x + 1",
+        "INSERT INTO t SELECT i, 1 FROM generate_series(4, 30003) i",
+        "DELETE FROM t WHERE id = 3",
+    )
     server.expect(HEALTH, STALLED)
     assert flight.url in server.refusal("SELECT f(1)")[1]
     server.run("SET statement_timeout = '500ms'")
-    assert server.refusal("CREATE MATERIALIZED VIEW w AS SELECT f(x) FROM t WHERE id = 1")[0] == "57014"
+    assert (
+        server.refusal("CREATE MATERIALIZED VIEW w AS SELECT f(x) FROM t WHERE id = 1")[
+            0
+        ]
+        == "57014"
+    )
     server.run("RESET statement_timeout", "DROP MATERIALIZED VIEW IF EXISTS w")
     server.restart()
-    server.run("ALTER MATERIALIZED VIEW v SET PARALLELISM = 3", "UPDATE t SET x = 12 WHERE id = 2")
+    server.run(
+        "ALTER MATERIALIZED VIEW v SET PARALLELISM = 3",
+        "UPDATE t SET x = 12 WHERE id = 2",
+    )
     flight.start(SERVED.replace("inverse", "renamed"))
-    server.expect("SELECT reason FROM eddy_catalog.jobs WHERE name = 'v'", lambda rows: "has no function" in str(rows))
+    server.expect(
+        "SELECT reason FROM eddy_catalog.jobs WHERE name = 'v'",
+        lambda rows: "has no function" in str(rows),
+    )
     assert set(server.rows("SELECT * FROM v")) <= set(before)
     flight.kill()
     flight.start(SERVED)
-    server.expect("SELECT count(*), sum(f) FROM v", [("30003", str(12 + 6 + 1 + 30000 * 12))])
+    server.expect(
+        "SELECT count(*), sum(f) FROM v", [("30003", str(12 + 6 + 1 + 30000 * 12))]
+    )
     server.expect(HEALTH, [("healthy", "")])
 
     flight.process.send_signal(signal.SIGSTOP)
@@ -209,7 +286,13 @@ def test_windows_stay_open_while_rows_wait_for_a_function(tmp_path):
         "INSERT INTO t VALUES ('2026-01-01 00:00:01', 1)",
     )
     flight.kill()
-    server.run(*(f"INSERT INTO t VALUES ('2026-01-01 00:{at}', 2)" for at in ["00:02", "01:02", "02:02"]), "FLUSH")
+    server.run(
+        *(
+            f"INSERT INTO t VALUES ('2026-01-01 00:{at}', 2)"
+            for at in ["00:02", "01:02", "02:02"]
+        ),
+        "FLUSH",
+    )
     time.sleep(0.3)
     assert server.rows("SELECT sum FROM v") == []
     flight.start()

@@ -1,4 +1,6 @@
-"""Scalar functions, table functions and aggregates in each language: their values, their definitions and their dependents."""
+"""Scalar functions, table functions and aggregates in each language: their values,
+their definitions and their dependents.
+"""
 
 import os
 import subprocess
@@ -39,18 +41,36 @@ VALUES = {
 def test_values_come_back_unchanged(server):
     names = [f"c{at}" for at in range(len(VALUES))]
     columns = ", ".join(f"{name} {of}" for name, of in zip(names, VALUES, strict=True))
-    literals = ", ".join("'" + value.replace("'", "''") + "'" for value in VALUES.values())
+    literals = ", ".join(
+        "'" + value.replace("'", "''") + "'" for value in VALUES.values()
+    )
     listed = ", ".join(names)
-    server.run(f"CREATE TABLE t (id int PRIMARY KEY, {columns})", f"INSERT INTO t VALUES (1, {literals})", "INSERT INTO t VALUES (2)")
-    bodies = {"javascript": f"return [{listed}]", "python": f"def same_python({listed}): return ({listed})"}
+    server.run(
+        f"CREATE TABLE t (id int PRIMARY KEY, {columns})",
+        f"INSERT INTO t VALUES (1, {literals})",
+        "INSERT INTO t VALUES (2)",
+    )
+    bodies = {
+        "javascript": f"return [{listed}]",
+        "python": f"def same_python({listed}): return ({listed})",
+    }
     for language, body in bodies.items():
-        server.run(f"CREATE FUNCTION same_{language}({columns}) RETURNS struct<{columns}> LANGUAGE {language} AS $${body}$$")
+        server.run(
+            f"CREATE FUNCTION same_{language}({columns}) RETURNS struct<{columns}> LANGUAGE {language} AS $${body}$$"
+        )
         query = f"SELECT id, (same_{language}({listed})).* FROM t"
         server.run(f"CREATE MATERIALIZED VIEW of_{language} AS {query}")
-        assert server.rows(f"{query} ORDER BY id") == server.rows("SELECT * FROM t ORDER BY id")
-        assert server.rows(f"SELECT * FROM of_{language} ORDER BY id") == server.rows("SELECT * FROM t ORDER BY id")
+        assert server.rows(f"{query} ORDER BY id") == server.rows(
+            "SELECT * FROM t ORDER BY id"
+        )
+        assert server.rows(f"SELECT * FROM of_{language} ORDER BY id") == server.rows(
+            "SELECT * FROM t ORDER BY id"
+        )
     server.run("DELETE FROM t")
-    assert server.rows("SELECT id FROM of_python UNION ALL SELECT id FROM of_javascript") == []
+    assert (
+        server.rows("SELECT id FROM of_python UNION ALL SELECT id FROM of_javascript")
+        == []
+    )
 
 
 @pytest.mark.parametrize(
@@ -64,12 +84,24 @@ def test_values_come_back_unchanged(server):
             ("date", "return -Infinity", "-infinity"),
             ("struct<a int>", "return new Map([['a', 1]])", "plain object"),
             ("TABLE (a int)", "yield { a: 1 }; yield 2", "1 2"),
-            ("TABLE (a int, b int)", "const row = { a: 0, b: 0 }; yield row; row.a++; yield row", "(0,0) (1,0)"),
+            (
+                "TABLE (a int, b int)",
+                "const row = { a: 0, b: 0 }; yield row; row.a++; yield row",
+                "(0,0) (1,0)",
+            ),
         ],
         "python": [
-            ("numeric", "return x * Decimal('1234567890123456789.0')", "1234567890123456789.000"),
+            (
+                "numeric",
+                "return x * Decimal('1234567890123456789.0')",
+                "1234567890123456789.000",
+            ),
             ("real", "return 1e300", "out of range"),
-            ("interval", "import datetime; return datetime.timedelta(hours=-1)", "-01:00:00"),
+            (
+                "interval",
+                "import datetime; return datetime.timedelta(hours=-1)",
+                "-01:00:00",
+            ),
             ("struct<a int>", "import types; return types.SimpleNamespace(a=1)", "(1)"),
             ("TABLE (a int)", "yield {'a': 1}; yield (2,)", "1 2"),
             ("SETOF int[]", "row = [0]; yield row; row[0] = 1; yield row", "{0} {1}"),
@@ -79,17 +111,27 @@ def test_values_come_back_unchanged(server):
 def test_conversions(server, language, cases):
     for returns, body, expected in cases:
         source = f"def f(x): {body}" if language == "python" else body
-        server.run(f"CREATE FUNCTION f(x numeric) RETURNS {returns} LANGUAGE {language} AS $${source}$$")
+        server.run(
+            f"CREATE FUNCTION f(x numeric) RETURNS {returns} LANGUAGE {language} AS $${source}$$"
+        )
         if state(server.connection, "SELECT f(1.00)"):
             assert expected in server.refusal("SELECT f(1.00)")[1]
         else:
-            assert " ".join(value for (value,) in server.rows("SELECT f(1.00)")) == expected
+            assert (
+                " ".join(value for (value,) in server.rows("SELECT f(1.00)"))
+                == expected
+            )
         server.run("DROP FUNCTION f")
 
 
 def test_a_reused_result_keeps_its_value(server):
-    server.run("CREATE FUNCTION f(x int) RETURNS int[] LANGUAGE python AS $$\nrow = [0]\ndef f(x):\n    row[0] = x\n    return row$$")
-    assert server.rows("SELECT f(i) FROM generate_series(1, 2) i") == [("{1}",), ("{2}",)]
+    server.run(
+        "CREATE FUNCTION f(x int) RETURNS int[] LANGUAGE python AS $$\nrow = [0]\ndef f(x):\n    row[0] = x\n    return row$$"
+    )
+    assert server.rows("SELECT f(i) FROM generate_series(1, 2) i") == [
+        ("{1}",),
+        ("{2}",),
+    ]
 
 
 ADDITIONS = {
@@ -103,11 +145,21 @@ ADDITIONS = {
 
 
 def test_forms_of_scalar_functions(server):
-    server.run("CREATE TABLE t (a int PRIMARY KEY, b int)", "INSERT INTO t SELECT i, nullif(i % 10, 0) FROM generate_series(1, 20000) i")
+    server.run(
+        "CREATE TABLE t (a int PRIMARY KEY, b int)",
+        "INSERT INTO t SELECT i, nullif(i % 10, 0) FROM generate_series(1, 20000) i",
+    )
     for form, rest in ADDITIONS.items():
-        server.run(f"CREATE FUNCTION f(a int, b int DEFAULT 5) RETURNS int {rest}", "CREATE MATERIALIZED VIEW v AS SELECT a, f(a, b) FROM t")
-        assert server.rows("SELECT f(1), f(b => 1, a => 2), f(NULL, 1), (SELECT f(a) FROM t WHERE false)") == [("6", "3", None, None)], form
-        assert server.rows("SELECT count(*) FROM t JOIN v USING (a) WHERE f IS NOT DISTINCT FROM a + b") == [("20000",)], form
+        server.run(
+            f"CREATE FUNCTION f(a int, b int DEFAULT 5) RETURNS int {rest}",
+            "CREATE MATERIALIZED VIEW v AS SELECT a, f(a, b) FROM t",
+        )
+        assert server.rows(
+            "SELECT f(1), f(b => 1, a => 2), f(NULL, 1), (SELECT f(a) FROM t WHERE false)"
+        ) == [("6", "3", None, None)], form
+        assert server.rows(
+            "SELECT count(*) FROM t JOIN v USING (a) WHERE f IS NOT DISTINCT FROM a + b"
+        ) == [("20000",)], form
         assert server.rows("VERIFY MATERIALIZED VIEW v") == [], form
         server.run("DROP FUNCTION f CASCADE")
 
@@ -120,16 +172,37 @@ def test_statements_call_functions(server):
         "CREATE TABLE t (id int PRIMARY KEY, x int)",
         "INSERT INTO t VALUES (0, 0), (inverse(12), inverse(6))",
     )
-    assert server.rows("UPDATE t SET x = inverse(x) WHERE x <> 0 AND inverse(x) = 6 RETURNING x, twice(x)") == [("6", "4")]
-    assert server.rows("SELECT CASE WHEN x > 0 THEN inverse(x) END FROM t GROUP BY 1 ORDER BY 1") == [("2",), (None,)]
-    assert server.rows("SELECT inverse(x) FROM t ORDER BY id DESC LIMIT 1") == server.rows("SELECT inverse(6)") == [("2",)]
-    assert server.connection.execute("SELECT inverse(%s), inverse(x) FROM t WHERE id = %s", [4, 1], prepare=True).fetchall() == [(3, 2)]
-    assert server.post("/v1/sql", "SELECT twice(1) AS n", "text/plain").text.count("24") >= 1
+    assert server.rows(
+        "UPDATE t SET x = inverse(x) WHERE x <> 0 AND inverse(x) = 6 RETURNING x, twice(x)"
+    ) == [("6", "4")]
+    assert server.rows(
+        "SELECT CASE WHEN x > 0 THEN inverse(x) END FROM t GROUP BY 1 ORDER BY 1"
+    ) == [("2",), (None,)]
+    assert (
+        server.rows("SELECT inverse(x) FROM t ORDER BY id DESC LIMIT 1")
+        == server.rows("SELECT inverse(6)")
+        == [("2",)]
+    )
+    assert server.connection.execute(
+        "SELECT inverse(%s), inverse(x) FROM t WHERE id = %s", [4, 1], prepare=True
+    ).fetchall() == [(3, 2)]
+    assert (
+        server.post("/v1/sql", "SELECT twice(1) AS n", "text/plain").text.count("24")
+        >= 1
+    )
     query = "SELECT chance() AS a, chance() AS b FROM generate_series(1, 50)"
-    server.run(f"CREATE MATERIALIZED VIEW v AS {query}", "CREATE MATERIALIZED VIEW w AS SELECT id, CASE WHEN x > 0 THEN twice(x) END FROM t")
+    server.run(
+        f"CREATE MATERIALIZED VIEW v AS {query}",
+        "CREATE MATERIALIZED VIEW w AS SELECT id, CASE WHEN x > 0 THEN twice(x) END FROM t",
+    )
     for rows in [f"({query}) q", "v"]:
-        assert server.rows(f"SELECT count(DISTINCT a), count(*) FILTER (WHERE a = b) FROM {rows}") == [("50", "0")]
-    assert (server.rows("SELECT * FROM w ORDER BY 1"), server.rows(server.errors("w"))) == ([("0", None), ("1", "4")], [])
+        assert server.rows(
+            f"SELECT count(DISTINCT a), count(*) FILTER (WHERE a = b) FROM {rows}"
+        ) == [("50", "0")]
+    assert (
+        server.rows("SELECT * FROM w ORDER BY 1"),
+        server.rows(server.errors("w")),
+    ) == ([("0", None), ("1", "4")], [])
     for statement in [
         "CREATE TABLE u (x int CHECK (inverse(x) > 0))",
         "CREATE TABLE u (x int, y int GENERATED ALWAYS AS (inverse(x)) STORED)",
@@ -147,7 +220,10 @@ def test_table_functions(server):
         @udtf(input_types="INT", result_types="INT")
         def upto_link(n): yield from range(n)
     """)
-    words, numbers = "(body text) RETURNS TABLE (n int, word text)", "(n int) RETURNS TABLE (i int)"
+    words, numbers = (
+        "(body text) RETURNS TABLE (n int, word text)",
+        "(n int) RETURNS TABLE (i int)",
+    )
     server.run(
         f"CREATE FUNCTION words_js{words} LANGUAGE javascript STRICT AS $$ for (const [n, word] of body.split(' ').entries()) yield {{n, word}} $$",
         f"CREATE FUNCTION words_py{words} LANGUAGE python STRICT AS $$def words_py(body): yield from enumerate(body.split())$$",
@@ -159,13 +235,30 @@ def test_table_functions(server):
         "INSERT INTO t VALUES (1, 'a b'), (2, NULL), (3, 'c')",
     )
     for language in ["js", "py", "link"]:
-        assert server.rows(f"SELECT i FROM upto_{language}(3)") == [("0",), ("1",), ("2",)]
-        assert server.rows(f"SELECT * FROM upto_{language}(2) WITH ORDINALITY") == [("0", "1"), ("1", "2")]
-        assert server.rows(f"SELECT upto_{language}(id - 1) FROM t ORDER BY 1") == [("0",), ("0",), ("1",)]
-        server.run(f"CREATE MATERIALIZED VIEW {language}_words AS SELECT id, n, word FROM t LEFT JOIN words_{language}(body) ON true")
+        assert server.rows(f"SELECT i FROM upto_{language}(3)") == [
+            ("0",),
+            ("1",),
+            ("2",),
+        ]
+        assert server.rows(f"SELECT * FROM upto_{language}(2) WITH ORDINALITY") == [
+            ("0", "1"),
+            ("1", "2"),
+        ]
+        assert server.rows(f"SELECT upto_{language}(id - 1) FROM t ORDER BY 1") == [
+            ("0",),
+            ("0",),
+            ("1",),
+        ]
+        server.run(
+            f"CREATE MATERIALIZED VIEW {language}_words AS SELECT id, n, word FROM t LEFT JOIN words_{language}(body) ON true"
+        )
     server.run("UPDATE t SET body = 'd e' WHERE id = 3", "DELETE FROM t WHERE id = 1")
     for language in ["js", "py", "link"]:
-        assert server.rows(f"SELECT * FROM {language}_words ORDER BY 1, 2") == [("2", None, None), ("3", "0", "d"), ("3", "1", "e")]
+        assert server.rows(f"SELECT * FROM {language}_words ORDER BY 1, 2") == [
+            ("2", None, None),
+            ("3", "0", "d"),
+            ("3", "1", "e"),
+        ]
         assert server.rows(f"VERIFY MATERIALIZED VIEW {language}_words") == []
 
 
@@ -211,10 +304,23 @@ def test_aggregates(server, language):
         "SELECT id, {}(x) OVER (PARTITION BY k ORDER BY id) FROM t",
         "SELECT id, (SELECT {}(x) FROM t u WHERE u.k = t.id) AS total FROM t",
     ]
-    views = {f"{name}{at}": (name, query) for name in ["recomputed", "incremental"] for at, query in enumerate(queries)}
-    server.run(*(f"CREATE MATERIALIZED VIEW {view} AS {query.format(name)}" for view, (name, query) in views.items()))
+    views = {
+        f"{name}{at}": (name, query)
+        for name in ["recomputed", "incremental"]
+        for at, query in enumerate(queries)
+    }
+    server.run(
+        *(
+            f"CREATE MATERIALIZED VIEW {view} AS {query.format(name)}"
+            for view, (name, query) in views.items()
+        )
+    )
     for name in ["recomputed", "incremental"]:
-        plan = str(server.rows(f"EXPLAIN CREATE MATERIALIZED VIEW v AS {queries[0].format(name)}"))
+        plan = str(
+            server.rows(
+                f"EXPLAIN CREATE MATERIALIZED VIEW v AS {queries[0].format(name)}"
+            )
+        )
         assert ("incremental aggregate" in plan) == (name == "incremental")
     changes = [
         "INSERT INTO t SELECT i, nullif(i % 4, 0), nullif(i % 7, 0) FROM generate_series(1, 40) i",
@@ -230,19 +336,38 @@ def test_aggregates(server, language):
             # The aggregate of no rows is 0.
             expected = server.rows(query.format("sum"))
             for found in [f"SELECT * FROM {view}", query.format(name)]:
-                assert sorted(tuple(value or "0" for value in row) for row in server.rows(found)) == sorted(
-                    tuple(value or "0" for value in row) for row in expected
-                ), (change, found)
-    assert server.rows("SELECT * FROM incremental1 UNION ALL SELECT * FROM recomputed1") == [("0",), ("0",)]
+                assert sorted(
+                    tuple(value or "0" for value in row) for row in server.rows(found)
+                ) == sorted(tuple(value or "0" for value in row) for row in expected), (
+                    change,
+                    found,
+                )
+    assert server.rows(
+        "SELECT * FROM incremental1 UNION ALL SELECT * FROM recomputed1"
+    ) == [("0",), ("0",)]
     server.run("INSERT INTO t VALUES (1, 1, 5), (2, 1, -1), (3, 2, 1)")
     for view in ["recomputed0", "incremental0"]:
-        assert server.rows(f"SELECT * FROM {view} ORDER BY k") == [("1", None), ("2", "1")]
-        server.expect(server.errors(view, "message"), lambda rows: rows and "negative" in rows[0][0])
+        assert server.rows(f"SELECT * FROM {view} ORDER BY k") == [
+            ("1", None),
+            ("2", "1"),
+        ]
+        server.expect(
+            server.errors(view, "message"),
+            lambda rows: rows and "negative" in rows[0][0],
+        )
     server.run("DELETE FROM t WHERE id = 2")
-    assert server.rows("SELECT * FROM incremental0 ORDER BY k") == server.rows("SELECT * FROM recomputed0 ORDER BY k") == [("1", "5"), ("2", "1")]
+    assert (
+        server.rows("SELECT * FROM incremental0 ORDER BY k")
+        == server.rows("SELECT * FROM recomputed0 ORDER BY k")
+        == [("1", "5"), ("2", "1")]
+    )
     small = "WITH (memory_limit = '4MB')" if language == "javascript" else ""
-    server.run(f"CREATE AGGREGATE small(int) RETURNS bigint LANGUAGE {language} AS $${body}$$ {small}")
-    assert server.rows("SELECT small(i % 2) FROM generate_series(1, 100000) i") == [("50000",)]
+    server.run(
+        f"CREATE AGGREGATE small(int) RETURNS bigint LANGUAGE {language} AS $${body}$$ {small}"
+    )
+    assert server.rows("SELECT small(i % 2) FROM generate_series(1, 100000) i") == [
+        ("50000",)
+    ]
     server.run("DROP AGGREGATE recomputed(int), incremental(int) CASCADE")
     assert server.rows("SELECT name FROM eddy_catalog.jobs") == [("t",)]
 
@@ -266,7 +391,9 @@ FRAGILE = {
 
 @pytest.mark.parametrize("language", FRAGILE)
 def test_the_state_of_an_aggregate_outlasts_failures(server, language):
-    without_retraction = "\n".join(line for line in FRAGILE[language].splitlines() if "retract" not in line)
+    without_retraction = "\n".join(
+        line for line in FRAGILE[language].splitlines() if "retract" not in line
+    )
     server.run(
         f"CREATE AGGREGATE counted(date) RETURNS int LANGUAGE {language} AS $${FRAGILE[language]}$$",
         f"CREATE AGGREGATE appended(date) RETURNS int LANGUAGE {language} APPEND ONLY AS $${without_retraction}$$",
@@ -278,7 +405,10 @@ def test_the_state_of_an_aggregate_outlasts_failures(server, language):
     )
     assert server.rows("SELECT * FROM w") == [("2",)]
     for change, expected in [
-        ("INSERT INTO t VALUES (1, '2026-01-01'), (2, 'infinity'), (3, '0001-01-01'), (4, NULL)", None),
+        (
+            "INSERT INTO t VALUES (1, '2026-01-01'), (2, 'infinity'), (3, '0001-01-01'), (4, NULL)",
+            None,
+        ),
         ("DELETE FROM t WHERE id IN (2, 3)", "2"),
         ("DELETE FROM t WHERE id = 4", None),
         ("DELETE FROM t", "0"),
@@ -302,16 +432,33 @@ def test_replacing_a_function_rebuilds_what_calls_it(server):
         "REVOKE EXECUTE ON FUNCTION f FROM PUBLIC",
     )
     assert server.refusal("DROP FUNCTION f")[0] == "2BP01"
-    server.run("BEGIN", "CREATE OR REPLACE FUNCTION f(x int) RETURNS int LANGUAGE sql AS 'SELECT 0'", "ROLLBACK")
-    assert server.refusal("CREATE OR REPLACE FUNCTION f(x int) RETURNS text LANGUAGE javascript AS 'return \"\"'")[0] == "2BP01"
+    server.run(
+        "BEGIN",
+        "CREATE OR REPLACE FUNCTION f(x int) RETURNS int LANGUAGE sql AS 'SELECT 0'",
+        "ROLLBACK",
+    )
+    assert (
+        server.refusal(
+            "CREATE OR REPLACE FUNCTION f(x int) RETURNS text LANGUAGE javascript AS 'return \"\"'"
+        )[0]
+        == "2BP01"
+    )
     assert server.rows("SELECT * FROM total") == [("50",)]
-    notices = server.notices("CREATE OR REPLACE FUNCTION f(x int) RETURNS int LANGUAGE python AS 'def f(x): return x + 2'")
-    assert '"v" is rebuilt, because function "f(integer)" is part of its plan' in notices
+    notices = server.notices(
+        "CREATE OR REPLACE FUNCTION f(x int) RETURNS int LANGUAGE python AS 'def f(x): return x + 2'"
+    )
+    assert (
+        '"v" is rebuilt, because function "f(integer)" is part of its plan' in notices
+    )
     assert server.rows("SELECT * FROM total") == [("70",)]
-    server.run("CREATE OR REPLACE FUNCTION g(x int) RETURNS int LANGUAGE sql AS 'SELECT 100 * f(x)'")
+    server.run(
+        "CREATE OR REPLACE FUNCTION g(x int) RETURNS int LANGUAGE sql AS 'SELECT 100 * f(x)'"
+    )
     server.restart()
     server.run("DELETE FROM t WHERE id = 1")
-    assert server.rows("SELECT sum, g, has_function_privilege('reader', 'f(int)', 'execute') FROM total, plain") == [("400", "400", "f")]
+    assert server.rows(
+        "SELECT sum, g, has_function_privilege('reader', 'f(int)', 'execute') FROM total, plain"
+    ) == [("400", "400", "f")]
 
 
 def test_definitions(server, tmp_path):
@@ -325,13 +472,19 @@ def test_definitions(server, tmp_path):
         "CREATE MATERIALIZED VIEW v AS SELECT total(f(x)) FROM t",
     )
     listed = "SELECT proname, lanname, prokind, provolatile FROM pg_proc p JOIN pg_language l ON l.oid = prolang WHERE p.oid > 16000 ORDER BY 1"
-    assert server.rows(listed) == [("f", "python", "f", "i"), ("total", "javascript", "f", "v")]
+    assert server.rows(listed) == [
+        ("f", "python", "f", "i"),
+        ("total", "javascript", "f", "v"),
+    ]
     dump, program = tmp_path / "schema.sql", os.environ["TESTED_PROGRAM"]
     dump.write_bytes(subprocess.check_output([program, "dump", "--url", server.url]))
     copy = Server(tmp_path / "copy", **server.variables)
     run_program(program, "apply", "--url", copy.url, dump)
     copy.run("INSERT INTO t VALUES (1), (2)")
-    assert (copy.rows("SELECT * FROM v"), copy.rows(listed)) == ([("5",)], server.rows(listed))
+    assert (copy.rows("SELECT * FROM v"), copy.rows(listed)) == (
+        [("5",)],
+        server.rows(listed),
+    )
     dump.write_text(dump.read_text().replace("x + 1", "x + 2"))
     run_program(program, "apply", "--url", copy.url, dump)
     assert copy.rows("SELECT * FROM v") == [("7",)]
@@ -344,22 +497,45 @@ def test_definitions(server, tmp_path):
         "INSERT INTO t VALUES (1)",
     )
     restored = new_database(server)
-    subprocess.run(["psql", "-qvON_ERROR_STOP=1", restored], input=subprocess.check_output(["pg_dump", server.url]), check=True)
+    subprocess.run(
+        ["psql", "-qvON_ERROR_STOP=1", restored],
+        input=subprocess.check_output(["pg_dump", server.url]),
+        check=True,
+    )
     settings = "SELECT proname, proconfig, prosrc, provolatile FROM pg_proc WHERE prolang > 13563 ORDER BY 1"
     with connect(restored) as other:
-        assert (texts(other, settings), texts(other, "SELECT *, lengths(7) FROM v")) == (server.rows(settings), [("2", "1")])
+        assert (
+            texts(other, settings),
+            texts(other, "SELECT *, lengths(7) FROM v"),
+        ) == (server.rows(settings), [("2", "1")])
 
     head = "CREATE FUNCTION g(x int) RETURNS int"
     for rest, sqlstate, message in [
         ("LANGUAGE javascript AS 'return x +'", "42P13", "SyntaxError"),
-        ("LANGUAGE javascript AS 'export function h() {}'", "42P13", "must define function g"),
-        ("LANGUAGE javascript AS $$import * as os from 'os'; export function g() {}$$", "42P13", "could not load module"),
-        ("LANGUAGE javascript AS 'for (;;); export function g() {}' WITH (timeout = '100ms')", "42P13", "stopped after 100 ms"),
+        (
+            "LANGUAGE javascript AS 'export function h() {}'",
+            "42P13",
+            "must define function g",
+        ),
+        (
+            "LANGUAGE javascript AS $$import * as os from 'os'; export function g() {}$$",
+            "42P13",
+            "could not load module",
+        ),
+        (
+            "LANGUAGE javascript AS 'for (;;); export function g() {}' WITH (timeout = '100ms')",
+            "42P13",
+            "stopped after 100 ms",
+        ),
         ("LANGUAGE python AS 'return x'", "42P13", "SyntaxError"),
         ("LANGUAGE python AS 'def g(): pass'", "42P13", "takes 1 arguments"),
         ("LANGUAGE python AS 'import absent'", "42P13", "No module named 'absent'"),
         ("LANGUAGE javascript AS 'return 1' WITH (async = true)", "0A000", '"async"'),
-        ("LANGUAGE javascript AS 'return 1' WITH (memory_limit = '1')", "22023", "memory_limit"),
+        (
+            "LANGUAGE javascript AS 'return 1' WITH (memory_limit = '1')",
+            "22023",
+            "memory_limit",
+        ),
         ("LANGUAGE javascript SECURITY DEFINER AS 'return 1'", "0A000", "SECURITY"),
         ("LANGUAGE javascript STABLE VOLATILE AS 'return 1'", "42601", "conflicting"),
         ("LANGUAGE rust AS 'x'", "0A000", "rust"),
@@ -368,8 +544,20 @@ def test_definitions(server, tmp_path):
         found = server.refusal(f"{head} {rest}")
         assert (found[0], message in found[1]) == (sqlstate, True), (rest, found)
     with connect(server.url.replace("root@", "analyst@")) as analyst:
-        for rest in ["LANGUAGE python AS 'def g(x): pass'", "USING LINK 'http://127.0.0.1:1'", "LANGUAGE javascript AS '' WITH (memory_limit = '1GB')"]:
+        for rest in [
+            "LANGUAGE python AS 'def g(x): pass'",
+            "USING LINK 'http://127.0.0.1:1'",
+            "LANGUAGE javascript AS '' WITH (memory_limit = '1GB')",
+        ]:
             assert state(analyst, f"{head} {rest}") == "42501"
-        assert state(analyst, "CREATE OR REPLACE FUNCTION f(x int) RETURNS int LANGUAGE javascript AS 'return 0'") == "42501"
-        analyst.execute(f"{head} LANGUAGE javascript AS 'return [typeof fetch, typeof std, typeof os].filter(t => t == `undefined`).length'")
+        assert (
+            state(
+                analyst,
+                "CREATE OR REPLACE FUNCTION f(x int) RETURNS int LANGUAGE javascript AS 'return 0'",
+            )
+            == "42501"
+        )
+        analyst.execute(
+            f"{head} LANGUAGE javascript AS 'return [typeof fetch, typeof std, typeof os].filter(t => t == `undefined`).length'"
+        )
         assert analyst.execute("SELECT f(g(1))").fetchall() == [(4,)]

@@ -1,4 +1,6 @@
-"""Mocks of Kinesis, STS and Glue, which check signatures with botocore, and the emulator `kinesis-local`."""
+"""Mocks of Kinesis, STS and Glue, which check signatures with botocore, and the
+emulator `kinesis-local`.
+"""
 
 import base64
 import collections
@@ -40,32 +42,63 @@ def exception(name, status=400):
 
 
 class AwsService(Web):
-    """Each operation is a method. `faults` has responses that come first, by operation. `password` is the secret key of `AKID`."""
+    """Each operation is a method. `faults` has responses that come first, by operation.
+    `password` is the secret key of `AKID`.
+    """
 
     def __init__(self, sts=None):
-        self.password, self.sts, self.faults, self.lock = "first", sts, collections.defaultdict(list), threading.Lock()
+        self.password, self.sts, self.faults, self.lock = (
+            "first",
+            sts,
+            collections.defaultdict(list),
+            threading.Lock(),
+        )
         super().__init__(self.handle)
 
     def credentials(self, key):
         """With their expiry."""
-        return self.sts.issued[key] if self.sts else (Credentials(key, self.password), math.inf)
+        return (
+            self.sts.issued[key]
+            if self.sts
+            else (Credentials(key, self.password), math.inf)
+        )
 
     def handle(self, method, path, headers, body):
-        key, names, signature = re.search(r"Credential=(\w+)/.*SignedHeaders=(\S+), ?Signature=(\w+)", headers["authorization"]).groups()
+        key, names, signature = re.search(
+            r"Credential=(\w+)/.*SignedHeaders=(\S+), ?Signature=(\w+)",
+            headers["authorization"],
+        ).groups()
         credentials, expiry = self.credentials(key)
-        request = AWSRequest(method, self.url + path, {name: headers[name] for name in names.split(";")}, body)
+        request = AWSRequest(
+            method,
+            self.url + path,
+            {name: headers[name] for name in names.split(";")},
+            body,
+        )
         request.context["timestamp"] = headers["x-amz-date"]
         signer = SigV4Auth(credentials, type(self).__name__.lower(), REGION)
-        if signer.signature(signer.string_to_sign(request, signer.canonical_request(request)), request) != signature:
+        if (
+            signer.signature(
+                signer.string_to_sign(request, signer.canonical_request(request)),
+                request,
+            )
+            != signature
+        ):
             return exception("InvalidSignatureException")
         if time.time() > expiry or headers["x-amz-security-token"] != credentials.token:
             return exception("ExpiredTokenException")
-        arguments = json.loads(body) if headers["x-amz-target"] else dict(urllib.parse.parse_qsl(body.decode()))
+        arguments = (
+            json.loads(body)
+            if headers["x-amz-target"]
+            else dict(urllib.parse.parse_qsl(body.decode()))
+        )
         operation = (headers["x-amz-target"] or arguments["Action"]).rpartition(".")[2]
         with self.lock:
             if self.faults[operation]:
                 return self.faults[operation].pop(0)
-            return getattr(self, re.sub(r"\B([A-Z])", r"_\1", operation).lower())(arguments)
+            return getattr(self, re.sub(r"\B([A-Z])", r"_\1", operation).lower())(
+                arguments
+            )
 
 
 class Sts(AwsService):
@@ -76,11 +109,24 @@ class Sts(AwsService):
 
     def assume_role(self, request):
         if request.get("ExternalId") != "outside":
-            return 403, element("Error", Message="not authorized to perform: sts:AssumeRole").encode()
-        new, expiry = Credentials(f"ASIA{len(self.issued)}", uuid.uuid4().hex, f"a/b+{uuid.uuid4().hex}=="), int(time.time()) + self.lifetime
+            return 403, element(
+                "Error", Message="not authorized to perform: sts:AssumeRole"
+            ).encode()
+        new, expiry = (
+            Credentials(
+                f"ASIA{len(self.issued)}", uuid.uuid4().hex, f"a/b+{uuid.uuid4().hex}=="
+            ),
+            int(time.time()) + self.lifetime,
+        )
         self.issued[new.access_key] = new, expiry
         end = datetime.datetime.fromtimestamp(expiry, datetime.UTC).isoformat()
-        return 200, element("Credentials", AccessKeyId=new.access_key, SecretAccessKey=new.secret_key, SessionToken=new.token, Expiration=end).encode()
+        return 200, element(
+            "Credentials",
+            AccessKeyId=new.access_key,
+            SecretAccessKey=new.secret_key,
+            SessionToken=new.token,
+            Expiration=end,
+        ).encode()
 
 
 class Glue(AwsService):
@@ -98,7 +144,11 @@ class Glue(AwsService):
         version = request.get("SchemaVersionId") or next(reversed(self.versions), None)
         if version not in self.versions:
             return exception("EntityNotFoundException")
-        return 200, {"SchemaVersionId": version, "DataFormat": "AVRO", "SchemaDefinition": self.versions[version]}
+        return 200, {
+            "SchemaVersionId": version,
+            "DataFormat": "AVRO",
+            "SchemaDefinition": self.versions[version],
+        }
 
 
 class KinesisEndpoint:
@@ -106,14 +156,28 @@ class KinesisEndpoint:
         return f"connector = 'kinesis', stream = 'events', endpoint = '{self.url}', {keys(secret)}"
 
     def client(self):
-        return boto3.client("kinesis", REGION, endpoint_url=self.url, aws_access_key_id="AKID", aws_secret_access_key=self.password)
+        return boto3.client(
+            "kinesis",
+            REGION,
+            endpoint_url=self.url,
+            aws_access_key_id="AKID",
+            aws_secret_access_key=self.password,
+        )
 
 
 class Kinesis(AwsService, KinesisEndpoint):
-    """The stream `events`. It lists one shard per page. Raising `generation` expires all iterators, and `refuses(record)` throttles one."""
+    """The stream `events`. It lists one shard per page. Raising `generation` expires
+    all iterators, and `refuses(record)` throttles one.
+    """
 
     def __init__(self, shards=2, sts=None):
-        self.shards, self.open, self.parents, self.created, self.generation = {}, [], {}, time.time(), 0
+        self.shards, self.open, self.parents, self.created, self.generation = (
+            {},
+            [],
+            {},
+            time.time(),
+            0,
+        )
         self.refuses = lambda _: False
         super().__init__(sts)
         self.reshard(shards)
@@ -121,43 +185,86 @@ class Kinesis(AwsService, KinesisEndpoint):
     def reshard(self, count):
         """Closes the one or two open shards."""
         with self.lock:
-            parents = dict(zip(["ParentShardId", "AdjacentParentShardId"], self.open, strict=False))
-            self.open = [f"shardId-{len(self.parents) + number:012}" for number in range(count)]
+            parents = dict(
+                zip(["ParentShardId", "AdjacentParentShardId"], self.open, strict=False)
+            )
+            self.open = [
+                f"shardId-{len(self.parents) + number:012}" for number in range(count)
+            ]
             for shard in self.open:
                 self.shards[shard], self.parents[shard] = [], parents
 
     def append(self, record, age=0):
-        records = self.shards[self.open[hashlib.md5(record["PartitionKey"].encode()).digest()[0] % len(self.open)]]
+        records = self.shards[
+            self.open[
+                hashlib.md5(record["PartitionKey"].encode()).digest()[0]
+                % len(self.open)
+            ]
+        ]
         number = {"SequenceNumber": str(10**55 + len(records))}
-        records.append(json.dumps(record | number | {"ApproximateArrivalTimestamp": round(time.time() - age, 3)}))
+        records.append(
+            json.dumps(
+                record
+                | number
+                | {"ApproximateArrivalTimestamp": round(time.time() - age, 3)}
+            )
+        )
         return number
 
     def publish(self, messages, key=None, age=0):
         for number, message in enumerate(messages):
-            self.append({"PartitionKey": key or str(number), "Data": base64.b64encode(as_bytes(message)).decode()}, age)
+            self.append(
+                {
+                    "PartitionKey": key or str(number),
+                    "Data": base64.b64encode(as_bytes(message)).decode(),
+                },
+                age,
+            )
 
     def read(self):
-        records = (json.loads(record) for shard in self.shards.values() for record in shard)
-        return [(record["PartitionKey"], base64.b64decode(record["Data"])) for record in records]
+        records = (
+            json.loads(record) for shard in self.shards.values() for record in shard
+        )
+        return [
+            (record["PartitionKey"], base64.b64decode(record["Data"]))
+            for record in records
+        ]
 
     def describe_stream_summary(self, request):
         if request["StreamName"] != "events":
             return exception("ResourceNotFoundException")
-        return 200, {"StreamDescriptionSummary": {"StreamCreationTimestamp": self.created, "RetentionPeriodHours": 24}}
+        return 200, {
+            "StreamDescriptionSummary": {
+                "StreamCreationTimestamp": self.created,
+                "RetentionPeriodHours": 24,
+            }
+        }
 
     def list_shards(self, request):
         if request.keys() >= {"NextToken", "StreamName"}:
             return exception("InvalidArgumentException")
-        shard, *others = [shard for shard in self.shards if shard > request.get("NextToken", "")]
-        return 200, {"Shards": [{"ShardId": shard} | self.parents[shard]], "NextToken": shard if others else None}
+        shard, *others = [
+            shard for shard in self.shards if shard > request.get("NextToken", "")
+        ]
+        return 200, {
+            "Shards": [{"ShardId": shard} | self.parents[shard]],
+            "NextToken": shard if others else None,
+        }
 
     def get_shard_iterator(self, request):
         if request["ShardId"] not in self.shards:
             return exception("ResourceNotFoundException")
-        at = int(request.get("StartingSequenceNumber", 0)) % 10**55 + (request["ShardIteratorType"] == "AFTER_SEQUENCE_NUMBER")
+        at = int(request.get("StartingSequenceNumber", 0)) % 10**55 + (
+            request["ShardIteratorType"] == "AFTER_SEQUENCE_NUMBER"
+        )
         if "Timestamp" in request:
-            at = sum(json.loads(record)["ApproximateArrivalTimestamp"] < request["Timestamp"] for record in self.shards[request["ShardId"]])
-        return 200, {"ShardIterator": json.dumps([request["ShardId"], at, self.generation])}
+            at = sum(
+                json.loads(record)["ApproximateArrivalTimestamp"] < request["Timestamp"]
+                for record in self.shards[request["ShardId"]]
+            )
+        return 200, {
+            "ShardIterator": json.dumps([request["ShardId"], at, self.generation])
+        }
 
     def get_records(self, request):
         shard, at, generation = json.loads(request["ShardIterator"])
@@ -165,14 +272,29 @@ class Kinesis(AwsService, KinesisEndpoint):
             return exception("ExpiredIteratorException")
         records = self.shards[shard][at : at + 10_000]
         has_more = at + len(records) < len(self.shards[shard])
-        iterator = json.dumps([shard, at + len(records), generation]) if has_more or shard in self.open else None
-        return 200, f'{{"Records": [{",".join(records)}], "NextShardIterator": {json.dumps(iterator)}, "MillisBehindLatest": {1000 * has_more}}}'.encode()
+        iterator = (
+            json.dumps([shard, at + len(records), generation])
+            if has_more or shard in self.open
+            else None
+        )
+        return (
+            200,
+            f'{{"Records": [{",".join(records)}], "NextShardIterator": {json.dumps(iterator)}, "MillisBehindLatest": {1000 * has_more}}}'.encode(),
+        )
 
     def put_records(self, request):
         if len(request["Records"]) > 500:
             return exception("ValidationException")
-        throttled = {"ErrorCode": "ProvisionedThroughputExceededException", "ErrorMessage": "Rate exceeded"}
-        return 200, {"Records": [throttled if self.refuses(record) else self.append(record) for record in request["Records"]]}
+        throttled = {
+            "ErrorCode": "ProvisionedThroughputExceededException",
+            "ErrorMessage": "Rate exceeded",
+        }
+        return 200, {
+            "Records": [
+                throttled if self.refuses(record) else self.append(record)
+                for record in request["Records"]
+            ]
+        }
 
 
 # The emulator has no setting for its address, and would listen on all.
@@ -184,15 +306,32 @@ class KinesisLocal(KinesisEndpoint):
     password = "first"
 
     def __init__(self):
-        package, port, folder = node_modules("kinesis") / "kinesis-local", free_port(), new_folder()
+        package, port, folder = (
+            node_modules("kinesis") / "kinesis-local",
+            free_port(),
+            new_folder(),
+        )
         (folder / "loopback.js").write_text(ON_LOOPBACK)
-        variables = {"KINESIS_MOCK_PLAIN_PORT": str(port), "KINESIS_MOCK_TLS_PORT": str(free_port()), "KINESIS_MOCK_CERT_PATH": str(package / "server.json")}
+        variables = {
+            "KINESIS_MOCK_PLAIN_PORT": str(port),
+            "KINESIS_MOCK_TLS_PORT": str(free_port()),
+            "KINESIS_MOCK_CERT_PATH": str(package / "server.json"),
+        }
         command = [require("node"), "-r", folder / "loopback.js", package / "main.js"]
-        at_scope_exit(spawn(command, cwd=folder, env=os.environ | variables, stdout=subprocess.DEVNULL).kill)
+        at_scope_exit(
+            spawn(
+                command,
+                cwd=folder,
+                env=os.environ | variables,
+                stdout=subprocess.DEVNULL,
+            ).kill
+        )
         until(lambda: is_listening(port), True)
         self.url = f"http://127.0.0.1:{port}"
         self.change("create_stream", ShardCount=1)
 
     def change(self, operation, **arguments):
         getattr(self.client(), operation)(StreamName="events", **arguments)
-        self.client().get_waiter("stream_exists").wait(StreamName="events", WaiterConfig={"Delay": 1})
+        self.client().get_waiter("stream_exists").wait(
+            StreamName="events", WaiterConfig={"Delay": 1}
+        )

@@ -22,11 +22,30 @@ class Azurite:
     def __init__(self, folder):
         require("npm")
         port, key = free_port(), base64.b64encode(KEY).decode()
-        command = [node_modules("azurite") / ".bin/azurite-blob", "--blobHost", "127.0.0.1", "--blobPort", str(port)]
-        command += ["--inMemoryPersistence", "--disableTelemetry", "--skipApiVersionCheck", "--silent"]
-        process = spawn(command, cwd=folder, env=os.environ | {"AZURITE_ACCOUNTS": f"{ACCOUNT}:{key}"}, stdout=subprocess.PIPE, text=True)
+        command = [
+            node_modules("azurite") / ".bin/azurite-blob",
+            "--blobHost",
+            "127.0.0.1",
+            "--blobPort",
+            str(port),
+        ]
+        command += [
+            "--inMemoryPersistence",
+            "--disableTelemetry",
+            "--skipApiVersionCheck",
+            "--silent",
+        ]
+        process = spawn(
+            command,
+            cwd=folder,
+            env=os.environ | {"AZURITE_ACCOUNTS": f"{ACCOUNT}:{key}"},
+            stdout=subprocess.PIPE,
+            text=True,
+        )
         at_scope_exit(process.kill)
-        assert any("successfully listens" in line for line in process.stdout), "Azurite ended before it was ready"
+        assert any("successfully listens" in line for line in process.stdout), (
+            "Azurite ended before it was ready"
+        )
         self.endpoint = f"http://127.0.0.1:{port}/{ACCOUNT}"
         self.url = f"azblob://{CONTAINER}/state?endpoint={self.endpoint}&account_name={ACCOUNT}&account_key={key}"
         self.options = f"""connector = 'azblob', azblob.container_name = '{CONTAINER}', azblob.endpoint_url = '{self.endpoint}',
@@ -34,7 +53,10 @@ class Azurite:
         self.create_container()
 
     def create_container(self):
-        headers = {"x-ms-date": email.utils.formatdate(usegmt=True), "x-ms-version": "2021-08-06"}
+        headers = {
+            "x-ms-date": email.utils.formatdate(usegmt=True),
+            "x-ms-version": "2021-08-06",
+        }
         # The method, eleven empty standard headers, the others, and the resource.
         lines = [
             "PUT",
@@ -43,6 +65,12 @@ class Azurite:
             f"/{ACCOUNT}/{ACCOUNT}/{CONTAINER}",
             "restype:container",
         ]
-        signature = base64.b64encode(hmac.digest(KEY, "\n".join(lines).encode(), "sha256")).decode()
+        signature = base64.b64encode(
+            hmac.digest(KEY, "\n".join(lines).encode(), "sha256")
+        ).decode()
         headers["authorization"] = f"SharedKey {ACCOUNT}:{signature}"
-        requests.put(f"{self.endpoint}/{CONTAINER}?restype=container", headers=headers, timeout=TIMEOUT).raise_for_status()
+        requests.put(
+            f"{self.endpoint}/{CONTAINER}?restype=container",
+            headers=headers,
+            timeout=TIMEOUT,
+        ).raise_for_status()

@@ -33,14 +33,26 @@ class ConfiguredBroker:
 
     def __init__(self, settings=""):
         self.program, self.environment = debian_program(self.package, self.package)
-        self.folder, self.port, self.password, self.settings = new_folder(), free_port(), "first", settings
+        self.folder, self.port, self.password, self.settings = (
+            new_folder(),
+            free_port(),
+            "first",
+            settings,
+        )
         self.url = f"{self.scheme}://127.0.0.1:{self.port}"
         self.start()
         at_scope_exit(self.kill)
 
     def start(self):
-        (self.folder / "config").write_text(f"{self.configuration()}\n{self.settings}\n")
-        self.process = spawn([self.program, "-c", "config"], cwd=self.folder, env=self.environment, stderr=subprocess.DEVNULL)
+        (self.folder / "config").write_text(
+            f"{self.configuration()}\n{self.settings}\n"
+        )
+        self.process = spawn(
+            [self.program, "-c", "config"],
+            cwd=self.folder,
+            env=self.environment,
+            stderr=subprocess.DEVNULL,
+        )
         until(lambda: is_listening(self.port), True)
 
     def stop(self):
@@ -57,7 +69,9 @@ class Nats(ConfiguredBroker):
 
     def configuration(self):
         return f'listen: "127.0.0.1:{self.port}"\njetstream {{store_dir: "."}}\n' + (
-            "" if "authorization" in self.settings else f'authorization {{user: ann, password: "{self.password}"}}'
+            ""
+            if "authorization" in self.settings
+            else f'authorization {{user: ann, password: "{self.password}"}}'
         )
 
     def options(self, password="'first'"):
@@ -65,13 +79,21 @@ class Nats(ConfiguredBroker):
 
     def run(self, use):
         async def connected():
-            async with await nats.connect(self.url, user="ann", password=self.password) as client:
+            async with await nats.connect(
+                self.url, user="ann", password=self.password
+            ) as client:
                 return await use(client)
 
         return asyncio.run(connected())
 
     def api(self, operation, **body):
-        found = json.loads(self.run(lambda client: client.request(f"$JS.API.{operation}", as_bytes(body or b""), TIMEOUT)).data)
+        found = json.loads(
+            self.run(
+                lambda client: client.request(
+                    f"$JS.API.{operation}", as_bytes(body or b""), TIMEOUT
+                )
+            ).data
+        )
         assert "error" not in found, found
         return found
 
@@ -89,10 +111,24 @@ class Nats(ConfiguredBroker):
 
     def read(self, stream):
         async def read(client):
-            found, count = [], (await client.jetstream().stream_info(stream)).state.messages
-            consumer = await client.jetstream().pull_subscribe("", stream=stream, config=nats.js.api.ConsumerConfig(ack_policy="none", inactive_threshold=10 * TIMEOUT))
+            found, count = (
+                [],
+                (await client.jetstream().stream_info(stream)).state.messages,
+            )
+            consumer = await client.jetstream().pull_subscribe(
+                "",
+                stream=stream,
+                config=nats.js.api.ConsumerConfig(
+                    ack_policy="none", inactive_threshold=10 * TIMEOUT
+                ),
+            )
             while len(found) < count:
-                found += [json.loads(message.data) for message in await consumer.fetch(min(count - len(found), 5000), TIMEOUT)]
+                found += [
+                    json.loads(message.data)
+                    for message in await consumer.fetch(
+                        min(count - len(found), 5000), TIMEOUT
+                    )
+                ]
             return found
 
         return self.run(read)
@@ -103,12 +139,21 @@ def string(text):
 
 
 class MqttSession:
-    """A blocking client of MQTT 3.1.1, which is many times as fast as Paho. With a name, the broker keeps its session."""
+    """A blocking client of MQTT 3.1.1, which is many times as fast as Paho. With a
+    name, the broker keeps its session.
+    """
 
     def __init__(self, broker, name=""):
         self.socket = socket.create_connection(("127.0.0.1", broker.port), TIMEOUT)
         self.stream = self.socket.makefile("rwb")
-        self.send(0x10, string("MQTT") + bytes([4, 0xC0 if name else 0xC2, 1, 0]) + string(name) + string("ann") + string(broker.password))
+        self.send(
+            0x10,
+            string("MQTT")
+            + bytes([4, 0xC0 if name else 0xC2, 1, 0])
+            + string(name)
+            + string("ann")
+            + string(broker.password),
+        )
         self.stream.flush()
         assert self.receive()[1][1] == 0
 
@@ -123,7 +168,9 @@ class MqttSession:
         kind, *digits = self.stream.read(2)
         while digits[-1] > 127:
             digits += self.stream.read(1)
-        return kind, self.stream.read(sum((digit & 127) << 7 * at for at, digit in enumerate(digits)))
+        return kind, self.stream.read(
+            sum((digit & 127) << 7 * at for at, digit in enumerate(digits))
+        )
 
     def drain(self):
         """The topics and payloads that arrive before the answer to a ping."""
@@ -145,10 +192,21 @@ class Mosquitto(ConfiguredBroker):
 
     def configuration(self):
         salt = b"twelve bytes"
-        parts = [base64.b64encode(part).decode() for part in (salt, hashlib.sha512(self.password.encode() + salt).digest())]
+        parts = [
+            base64.b64encode(part).decode()
+            for part in (salt, hashlib.sha512(self.password.encode() + salt).digest())
+        ]
         (self.folder / "passwords").write_text(f"ann:$6${'$'.join(parts)}\n")
-        lines = ["password_file passwords", "persistence true", "max_queued_messages 10000000", "max_inflight_messages 200", "set_tcp_nodelay true"]
-        return "\n".join([f"user {getpass.getuser()}", f"listener {self.port} 127.0.0.1", *lines])
+        lines = [
+            "password_file passwords",
+            "persistence true",
+            "max_queued_messages 10000000",
+            "max_inflight_messages 200",
+            "set_tcp_nodelay true",
+        ]
+        return "\n".join(
+            [f"user {getpass.getuser()}", f"listener {self.port} 127.0.0.1", *lines]
+        )
 
     def options(self, password="'first'"):
         return f"connector = 'mqtt', url = '{self.url}', username = 'ann', password = {password}"
@@ -157,7 +215,10 @@ class Mosquitto(ConfiguredBroker):
         session = MqttSession(self)
         for batch in batches(messages, 200):
             for number, message in enumerate(batch, 1):
-                session.send(0x32 | retain, string(topic) + struct.pack(">H", number) + as_bytes(message))
+                session.send(
+                    0x32 | retain,
+                    string(topic) + struct.pack(">H", number) + as_bytes(message),
+                )
             session.drain()
 
     def read(self, pattern):

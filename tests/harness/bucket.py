@@ -15,7 +15,13 @@ from xml.sax.saxutils import escape
 
 from harness.mocks import serve
 
-MEDIAN_SECONDS = {"GET": 0.025, "PUT": 0.060, "LIST": 0.040, "DELETE": 0.020, "HEAD": 0.020}
+MEDIAN_SECONDS = {
+    "GET": 0.025,
+    "PUT": 0.060,
+    "LIST": 0.040,
+    "DELETE": 0.020,
+    "HEAD": 0.020,
+}
 LOG_NORMAL_SIGMA = 0.3
 SLOW_SHARE, SLOW_FACTOR = 0.01, 6
 BYTES_PER_SECOND = 80e6
@@ -36,7 +42,9 @@ class Response(NamedTuple):
 
 
 def element(name, *children, **fields):
-    content = "".join(f"<{field}>{escape(str(value))}</{field}>" for field, value in fields.items())
+    content = "".join(
+        f"<{field}>{escape(str(value))}</{field}>" for field, value in fields.items()
+    )
     return f"<{name}>{content}{''.join(children)}</{name}>"
 
 
@@ -57,14 +65,21 @@ class Rounds:
     """Counts requests that depend on each other, by answering all that are in flight together."""
 
     def __init__(self):
-        self.count, self.waiting, self.last_arrival, self.changed = 0, 0, 0, threading.Condition()
+        self.count, self.waiting, self.last_arrival, self.changed = (
+            0,
+            0,
+            0,
+            threading.Condition(),
+        )
 
     def wait(self):
         with self.changed:
             own, self.last_arrival = self.count, time.monotonic()
             self.waiting += 1
             if self.waiting == 1:
-                while (left := self.last_arrival + ROUND_SECONDS - time.monotonic()) > 0:
+                while (
+                    left := self.last_arrival + ROUND_SECONDS - time.monotonic()
+                ) > 0:
                     self.changed.wait(left)
                 self.count, self.waiting = own + 1, 0
                 self.changed.notify_all()
@@ -72,9 +87,11 @@ class Rounds:
 
 
 class Bucket(http.server.ThreadingHTTPServer):
-    """Keeps objects in memory and checks no signature. `url` is for `--store-url`. While `is_down` is set, every request gets 503.
+    """Keeps objects in memory and checks no signature. `url` is for `--store-url`.
+    While `is_down` is set, every request gets 503.
 
-    Requests beyond `quota` a second get `throttle_status`. Those of a kind in `denied`, or with another key than `key_id`, get 403.
+    Requests beyond `quota` a second get `throttle_status`. Those of a kind in `denied`,
+    or with another key than `key_id`, get 403.
     """
 
     request_queue_size = 1024
@@ -94,11 +111,17 @@ class Bucket(http.server.ThreadingHTTPServer):
     def counts(self, prefix=""):
         """The requests so far for keys with a prefix, by kind. Refused requests count too."""
         with self.lock:
-            return collections.Counter(kind for kind, key in self.requests if key.startswith(prefix))
+            return collections.Counter(
+                kind for kind, key in self.requests if key.startswith(prefix)
+            )
 
     def stored_bytes(self, prefix):
         with self.lock:
-            return sum(len(stored.data) for key, stored in self.objects.items() if key.startswith(prefix))
+            return sum(
+                len(stored.data)
+                for key, stored in self.objects.items()
+                if key.startswith(prefix)
+            )
 
     @contextlib.contextmanager
     def counting_rounds(self):
@@ -121,14 +144,21 @@ class Bucket(http.server.ThreadingHTTPServer):
 
     def latency(self, kind):
         factor = SLOW_FACTOR if self.chance.random() < SLOW_SHARE else 1
-        return MEDIAN_SECONDS[kind] * self.chance.lognormvariate(0, LOG_NORMAL_SIGMA) * factor
+        return (
+            MEDIAN_SECONDS[kind]
+            * self.chance.lognormvariate(0, LOG_NORMAL_SIGMA)
+            * factor
+        )
 
     def respond(self, method, target, headers, body):
         path, _, parameters = target.partition("?")
         key = urllib.parse.unquote(path).removeprefix("/bucket").removeprefix("/")
         query = dict(urllib.parse.parse_qsl(parameters, keep_blank_values=True))
         kind = request_kind(method, query)
-        if kind in self.denied or (self.key_id and f"Credential={self.key_id}/" not in headers.get("authorization", "")):
+        if kind in self.denied or (
+            self.key_id
+            and f"Credential={self.key_id}/" not in headers.get("authorization", "")
+        ):
             return failure(403, "AccessDenied")
         with self.lock:
             self.requests.append((kind, key))
@@ -138,7 +168,10 @@ class Bucket(http.server.ThreadingHTTPServer):
         if (rounds := self.rounds) and kind == "GET" and key.startswith("sst/"):
             rounds.wait()
         elif self.has_latency:
-            time.sleep(seconds + len(response.body if method == "GET" else body) / BYTES_PER_SECOND)
+            time.sleep(
+                seconds
+                + len(response.body if method == "GET" else body) / BYTES_PER_SECOND
+            )
         return response
 
     def execute(self, method, key, query, headers, body):
@@ -149,7 +182,11 @@ class Bucket(http.server.ThreadingHTTPServer):
                 return self.list_objects(query)
             case "GET" | "HEAD":
                 return self.read(key, headers["range"])
-            case "PUT" if headers["if-none-match"] == "*" and key in self.objects and self.has_conditional_writes:
+            case "PUT" if (
+                headers["if-none-match"] == "*"
+                and key in self.objects
+                and self.has_conditional_writes
+            ):
                 return failure(412, "PreconditionFailed")
             case "PUT":
                 self.last_put_headers = headers
@@ -159,10 +196,19 @@ class Bucket(http.server.ThreadingHTTPServer):
                 self.objects.pop(key, None)
                 return Response(204)
             case "POST" if "delete" in query and self.has_batch_deletes:
-                names = [found.text for found in ElementTree.fromstring(body).findall(".//{*}Key")]
+                names = [
+                    found.text
+                    for found in ElementTree.fromstring(body).findall(".//{*}Key")
+                ]
                 for name in names:
                     self.objects.pop(name, None)
-                return Response(200, element("DeleteResult", *(element("Deleted", Key=name) for name in names)).encode())
+                return Response(
+                    200,
+                    element(
+                        "DeleteResult",
+                        *(element("Deleted", Key=name) for name in names),
+                    ).encode(),
+                )
         return failure(501, "NotImplemented")
 
     def read(self, key, byte_range):
@@ -177,10 +223,20 @@ class Bucket(http.server.ThreadingHTTPServer):
         part = memoryview(data)[start : int(last) + 1 if first and last else None]
         if not part:
             return failure(416, "InvalidRange")
-        return Response(206, part, (date, ("content-range", f"bytes {start}-{start + len(part) - 1}/{len(data)}")))
+        return Response(
+            206,
+            part,
+            (
+                date,
+                ("content-range", f"bytes {start}-{start + len(part) - 1}/{len(data)}"),
+            ),
+        )
 
     def list_objects(self, query):
-        prefix, after = query.get("prefix", ""), query.get("continuation-token") or query.get("start-after", "")
+        prefix, after = (
+            query.get("prefix", ""),
+            query.get("continuation-token") or query.get("start-after", ""),
+        )
         entries = {}
         for key, (data, modified) in self.objects.items():
             if not key.startswith(prefix):
@@ -189,17 +245,30 @@ class Bucket(http.server.ThreadingHTTPServer):
                 entries[key[:end]] = element("CommonPrefixes", Prefix=key[:end])
             else:
                 date = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(modified))
-                entries[key] = element("Contents", Key=key, Size=len(data), LastModified=date)
+                entries[key] = element(
+                    "Contents", Key=key, Size=len(data), LastModified=date
+                )
         names = sorted(name for name in entries if name > after)
         page = names[: int(query.get("max-keys", KEYS_PER_PAGE))]
-        paging = {"IsTruncated": "true", "NextContinuationToken": page[-1]} if page != names else {"IsTruncated": "false"}
-        return Response(200, element("ListBucketResult", *sorted(entries[name] for name in page), **paging).encode())
+        paging = (
+            {"IsTruncated": "true", "NextContinuationToken": page[-1]}
+            if page != names
+            else {"IsTruncated": "false"}
+        )
+        return Response(
+            200,
+            element(
+                "ListBucketResult", *sorted(entries[name] for name in page), **paging
+            ).encode(),
+        )
 
     def multipart(self, method, key, query, body):
         upload = query.get("uploadId") or uuid.uuid4().hex
         if "uploads" in query:
             self.uploads[upload] = {}
-            return Response(200, element("InitiateMultipartUploadResult", UploadId=upload).encode())
+            return Response(
+                200, element("InitiateMultipartUploadResult", UploadId=upload).encode()
+            )
         if upload not in self.uploads:
             return failure(404, "NoSuchUpload")
         if method == "PUT":
@@ -208,8 +277,12 @@ class Bucket(http.server.ThreadingHTTPServer):
         parts = self.uploads.pop(upload)
         if method == "DELETE":
             return Response(204)
-        self.objects[key] = StoredObject(b"".join(parts[number] for number in sorted(parts)), time.time())
-        return Response(200, element("CompleteMultipartUploadResult", Key=key, ETag=upload).encode())
+        self.objects[key] = StoredObject(
+            b"".join(parts[number] for number in sorted(parts)), time.time()
+        )
+        return Response(
+            200, element("CompleteMultipartUploadResult", Key=key, ETag=upload).encode()
+        )
 
 
 class BucketHandler(http.server.BaseHTTPRequestHandler):

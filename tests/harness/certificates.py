@@ -9,13 +9,41 @@ class Certificates:
         self.request("ca")
 
     def request(self, name, *arguments):
-        command = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", f"/O={name}/CN={name}"]
-        subprocess.run([*command, "-keyout", f"{name}.key", "-out", f"{name}.pem", *arguments], cwd=self.folder, check=True, capture_output=True)
+        command = [
+            "openssl",
+            "req",
+            "-x509",
+            "-newkey",
+            "ec",
+            "-pkeyopt",
+            "ec_paramgen_curve:P-256",
+            "-nodes",
+            "-subj",
+            f"/O={name}/CN={name}",
+        ]
+        subprocess.run(
+            [*command, "-keyout", f"{name}.key", "-out", f"{name}.pem", *arguments],
+            cwd=self.folder,
+            check=True,
+            capture_output=True,
+        )
 
     def issue(self, name):
         """The texts of a certificate for 127.0.0.1 and of its key."""
-        self.request(name, "-CA", "ca.pem", "-CAkey", "ca.key", "-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=CA:FALSE")
-        return [(self.folder / f"{name}.{ending}").read_text() for ending in ("pem", "key")]
+        self.request(
+            name,
+            "-CA",
+            "ca.pem",
+            "-CAkey",
+            "ca.key",
+            "-addext",
+            "subjectAltName=IP:127.0.0.1",
+            "-addext",
+            "basicConstraints=CA:FALSE",
+        )
+        return [
+            (self.folder / f"{name}.{ending}").read_text() for ending in ("pem", "key")
+        ]
 
     def bundle(self, name):
         """A file with both."""

@@ -1,4 +1,6 @@
-"""ClickHouse's HTTP interface in front of chdb, which is its engine as a library. Takes a folder and a port."""
+"""ClickHouse's HTTP interface in front of chdb, which is its engine as a library. Takes
+a folder and a port.
+"""
 
 import http.server
 import re
@@ -26,13 +28,24 @@ class Handler(http.server.BaseHTTPRequestHandler):
         settings.pop("wait_end_of_query", None)
         statement = self.rfile.read(int(self.headers["content-length"]))
         try:
-            SESSION.query("SET " + ", ".join(f"{name} = '{value}'" for name, value in ({"insert_deduplication_token": ""} | settings).items()))
+            SESSION.query(
+                "SET "
+                + ", ".join(
+                    f"{name} = '{value}'"
+                    for name, value in (
+                        {"insert_deduplication_token": ""} | settings
+                    ).items()
+                )
+            )
             body = query(statement)
             self.send_response(200)
         except (RuntimeError, UnicodeDecodeError) as error:
             body = getattr(error, "object", None) or str(error).encode()
             self.send_response(500)
-            self.send_header("x-clickhouse-exception-code", re.search(rb"Code: (\d+)", body)[1].decode())
+            self.send_header(
+                "x-clickhouse-exception-code",
+                re.search(rb"Code: (\d+)", body)[1].decode(),
+            )
         self.end_headers()
         self.wfile.write(body)
 

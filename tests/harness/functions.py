@@ -1,4 +1,6 @@
-"""The Python environment of user-defined functions, and a function server from RisingWave's `arrow-udf`."""
+"""The Python environment of user-defined functions, and a function server from
+RisingWave's `arrow-udf`.
+"""
 
 import subprocess
 import textwrap
@@ -29,10 +31,17 @@ class FunctionServer:
             "[server.add_function(one) for one in list(globals().values()) if isinstance(one, UserDefinedFunction)]",
             "server.serve()",
         ]
-        self.process = spawn([function_python(), "-u", "-c", "\n".join(script)], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
+        self.process = spawn(
+            [function_python(), "-u", "-c", "\n".join(script)],
+            stdout=subprocess.PIPE,
+            stderr=subprocess.DEVNULL,
+            text=True,
+        )
         assert any(line.startswith("listening") for line in self.process.stdout)
         # It prints a line for each failure.
-        self.drain = spawn(["cat"], stdin=self.process.stdout, stdout=subprocess.DEVNULL)
+        self.drain = spawn(
+            ["cat"], stdin=self.process.stdout, stdout=subprocess.DEVNULL
+        )
 
     def kill(self):
         self.process.kill()

@@ -1,4 +1,6 @@
-"""A Kafka-compatible broker: `noida-db`, or the program in `TESTED_BROKER`, which must take its arguments."""
+"""A Kafka-compatible broker: `noida-db`, or the program in `TESTED_BROKER`, which must
+take its arguments.
+"""
 
 import os
 import signal
@@ -6,7 +8,13 @@ import subprocess
 import sysconfig
 from pathlib import Path
 
-from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
+from confluent_kafka import (
+    Consumer,
+    KafkaError,
+    KafkaException,
+    Producer,
+    TopicPartition,
+)
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from harness.processes import at_scope_exit, free_port, spawn
@@ -14,7 +22,10 @@ from harness.sql import unique_name
 from harness.waiting import TIMEOUT
 
 # The launcher in `bin` would start this as a child, which outlives it.
-PROGRAM = os.environ.get("TESTED_BROKER") or Path(sysconfig.get_path("platlib")) / "noida_db/noida-db"
+PROGRAM = (
+    os.environ.get("TESTED_BROKER")
+    or Path(sysconfig.get_path("platlib")) / "noida_db/noida-db"
+)
 
 
 class Broker:
@@ -25,8 +36,19 @@ class Broker:
         at_scope_exit(self.kill)
 
     def start(self):
-        command = [PROGRAM, "start", "--only", "kafka", "--kafka-port", str(self.port), "--data-dir", self.folder]
-        self.process = spawn(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        command = [
+            PROGRAM,
+            "start",
+            "--only",
+            "kafka",
+            "--kafka-port",
+            str(self.port),
+            "--data-dir",
+            self.folder,
+        ]
+        self.process = spawn(
+            command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+        )
         self.admin = AdminClient(self.config)
         self.admin.list_topics(timeout=TIMEOUT)
 
@@ -40,7 +62,9 @@ class Broker:
 
     def topic(self, partitions=1, name=None, **config):
         name = name or unique_name("topic")
-        self.admin.create_topics([NewTopic(name, partitions, 1, config=config)])[name].result()
+        self.admin.create_topics([NewTopic(name, partitions, 1, config=config)])[
+            name
+        ].result()
         return name
 
     def options(self, topic):
@@ -57,7 +81,15 @@ class Broker:
     def read(self, topic):
         """The committed keys and values of the first partition."""
         limits = {"receive.message.max.bytes": 100 << 20, "fetch.wait.max.ms": 10}
-        consumer = Consumer(self.config | limits | {"group.id": "reader", "enable.partition.eof": True, "enable.auto.commit": False})
+        consumer = Consumer(
+            self.config
+            | limits
+            | {
+                "group.id": "reader",
+                "enable.partition.eof": True,
+                "enable.auto.commit": False,
+            }
+        )
         consumer.assign([TopicPartition(topic, 0, 0)])
         found = []
         while not (message := consumer.poll(TIMEOUT)).error():

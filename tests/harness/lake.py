@@ -17,11 +17,21 @@ from harness.programs import require
 
 def iceberg(**options):
     """A WITH clause. `__` in a name is a dot."""
-    return "WITH (connector = 'iceberg'" + "".join(f", {name.replace('__', '.')} = '{value}'" for name, value in options.items()) + ")"
+    return (
+        "WITH (connector = 'iceberg'"
+        + "".join(
+            f", {name.replace('__', '.')} = '{value}'"
+            for name, value in options.items()
+        )
+        + ")"
+    )
 
 
 def sink(**options):
-    return iceberg(**{"create_table_if_not_exists": "true", "commit_checkpoint_interval": 1} | options)
+    return iceberg(
+        **{"create_table_if_not_exists": "true", "commit_checkpoint_interval": 1}
+        | options
+    )
 
 
 def source(**options):
@@ -30,11 +40,20 @@ def source(**options):
 
 def deliver(server, seconds=60):
     server.run("FLUSH")
-    server.expect("SELECT DISTINCT backlog, last_error FROM eddy_catalog.sinks", [("0", None)], seconds)
+    server.expect(
+        "SELECT DISTINCT backlog, last_error FROM eddy_catalog.sinks",
+        [("0", None)],
+        seconds,
+    )
 
 
 def metadata_file(table):
-    return str(max(Path(table).glob("metadata/v*.metadata.json"), key=lambda file: int(file.name[1:].split(".")[0])))
+    return str(
+        max(
+            Path(table).glob("metadata/v*.metadata.json"),
+            key=lambda file: int(file.name[1:].split(".")[0]),
+        )
+    )
 
 
 def pyiceberg(table):
@@ -54,14 +73,38 @@ def ordered(rows):
 def duck():
     connection = duckdb.connect(config={"autoinstall_known_extensions": False})
     for name in ("avro", "httpfs", "iceberg"):
-        connection.load_extension(str(next(importlib.resources.files(f"duckdb_extension_{name}").glob("extensions/*/*"))))
+        connection.load_extension(
+            str(
+                next(
+                    importlib.resources.files(f"duckdb_extension_{name}").glob(
+                        "extensions/*/*"
+                    )
+                )
+            )
+        )
     return connection.execute("SET TimeZone = 'UTC'")
 
 
 def assert_readers_agree(server, table, query, where="true"):
     expected = ordered(server.connection.execute(f"{query} WHERE {where}"))
-    assert ordered(server.connection.execute(f"SELECT * FROM read_iceberg('{table}') WHERE {where}")) == expected
-    assert ordered(duck().execute(f"SELECT * FROM iceberg_scan('{metadata_file(table)}') WHERE {where}").fetchall()) == expected
+    assert (
+        ordered(
+            server.connection.execute(
+                f"SELECT * FROM read_iceberg('{table}') WHERE {where}"
+            )
+        )
+        == expected
+    )
+    assert (
+        ordered(
+            duck()
+            .execute(
+                f"SELECT * FROM iceberg_scan('{metadata_file(table)}') WHERE {where}"
+            )
+            .fetchall()
+        )
+        == expected
+    )
     assert tuples(pyiceberg(table).scan(where).to_arrow()) == expected
 
 
@@ -71,10 +114,25 @@ class Spark:
     def __init__(self, warehouse):
         require("java")
         home = python_environment("spark")
-        jar = next(home.glob("lib/*/site-packages/*/jars/iceberg-spark-runtime-3.5_2.12-*.jar"))
-        command = [home / "bin/python", "-I", Path(__file__).with_name("spark_driver.py"), jar, warehouse]
+        jar = next(
+            home.glob("lib/*/site-packages/*/jars/iceberg-spark-runtime-3.5_2.12-*.jar")
+        )
+        command = [
+            home / "bin/python",
+            "-I",
+            Path(__file__).with_name("spark_driver.py"),
+            jar,
+            warehouse,
+        ]
         variables = os.environ | {"SPARK_LOCAL_IP": "127.0.0.1"}
-        self.process = spawn(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd=warehouse, env=variables)
+        self.process = spawn(
+            command,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+            cwd=warehouse,
+            env=variables,
+        )
         at_scope_exit(self.process.kill)
         # Starting can take longer than a test keeps its snapshots.
         self.sql("SELECT 1")

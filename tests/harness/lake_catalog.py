@@ -1,4 +1,6 @@
-"""An Iceberg REST catalog with faults. PyIceberg checks the requirements of commits and applies them."""
+"""An Iceberg REST catalog with faults. PyIceberg checks the requirements of commits and
+applies them.
+"""
 
 import json
 import threading
@@ -19,7 +21,9 @@ def failure(status, message="refused"):
 
 
 class LakeCatalog(Web):
-    """`guard` can answer any request. Each of `on_commit` takes the function that applies one commit, and gives the response."""
+    """`guard` can answer any request. Each of `on_commit` takes the function that
+    applies one commit, and gives the response.
+    """
 
     def __init__(self, warehouse):
         self.warehouse, self.tables, self.namespaces = warehouse, {}, set()
@@ -28,7 +32,11 @@ class LakeCatalog(Web):
         super().__init__(self.handle)
 
     def options(self, table="t", namespace="db"):
-        return {"catalog.uri": self.url, "database.name": namespace, "table.name": table}
+        return {
+            "catalog.uri": self.url,
+            "database.name": namespace,
+            "table.name": table,
+        }
 
     def client(self):
         return RestCatalog("test", uri=self.url)
@@ -39,28 +47,62 @@ class LakeCatalog(Web):
     def handle(self, method, path, headers, body):
         if refusal := self.guard(method, path, headers, body):
             return refusal
-        match method, [urllib.parse.unquote(part) for part in path.partition("?")[0].split("/")[2:]]:
+        match (
+            method,
+            [
+                urllib.parse.unquote(part)
+                for part in path.partition("?")[0].split("/")[2:]
+            ],
+        ):
             case "GET", ["config"]:
                 return 200, {"defaults": {}, "overrides": {"prefix": "arn%3Alake"}}
             case "POST", ["arn:lake", "namespaces"]:
                 self.namespaces.add("\x1f".join(json.loads(body)["namespace"]))
                 return 200, json.loads(body)
-            case "GET", ["arn:lake", "namespaces", namespace] if namespace in self.namespaces:
+            case "GET", ["arn:lake", "namespaces", namespace] if (
+                namespace in self.namespaces
+            ):
                 return 200, {}
-            case "POST", ["arn:lake", "namespaces", namespace, "tables"] if namespace in self.namespaces:
-                new = CreateTableRequest.model_validate({"location": None, "write-order": None} | json.loads(body))
+            case "POST", ["arn:lake", "namespaces", namespace, "tables"] if (
+                namespace in self.namespaces
+            ):
+                new = CreateTableRequest.model_validate(
+                    {"location": None, "write-order": None} | json.loads(body)
+                )
                 location = new.location or f"{self.warehouse}/{new.name}"
-                self.tables[namespace, new.name] = new_table_metadata(new.table_schema, new.partition_spec, UNSORTED_SORT_ORDER, location, new.properties)
+                self.tables[namespace, new.name] = new_table_metadata(
+                    new.table_schema,
+                    new.partition_spec,
+                    UNSORTED_SORT_ORDER,
+                    location,
+                    new.properties,
+                )
                 return self.load((namespace, new.name))
-            case "GET", ["arn:lake", "namespaces", namespace, "tables", name] if (namespace, name) in self.tables:
+            case "GET", ["arn:lake", "namespaces", namespace, "tables", name] if (
+                namespace,
+                name,
+            ) in self.tables:
                 return self.load((namespace, name))
-            case "POST", ["arn:lake", "namespaces", namespace, "tables", name] if (namespace, name) in self.tables:
-                hook = self.on_commit.pop(0) if self.on_commit else lambda apply: apply()
-                return hook(lambda: self.commit((namespace, name), CommitTableRequest.model_validate_json(body)))
+            case "POST", ["arn:lake", "namespaces", namespace, "tables", name] if (
+                namespace,
+                name,
+            ) in self.tables:
+                hook = (
+                    self.on_commit.pop(0) if self.on_commit else lambda apply: apply()
+                )
+                return hook(
+                    lambda: self.commit(
+                        (namespace, name), CommitTableRequest.model_validate_json(body)
+                    )
+                )
         return failure(404)
 
     def load(self, key):
-        return 200, {"metadata-location": self.tables[key].location, "metadata": json.loads(self.tables[key].model_dump_json()), "config": self.vend()}
+        return 200, {
+            "metadata-location": self.tables[key].location,
+            "metadata": json.loads(self.tables[key].model_dump_json()),
+            "config": self.vend(),
+        }
 
     def commit(self, key, request):
         with self.lock:

@@ -1,4 +1,6 @@
-"""HTTP mocks: a webhook receiver, a schema registry and an endpoint with an embedding and a chat model."""
+"""HTTP mocks: a webhook receiver, a schema registry and an endpoint with an embedding
+and a chat model.
+"""
 
 import hashlib
 import http.server
@@ -19,9 +21,11 @@ def serve(server):
 
 
 class Web:
-    """An HTTP server that answers with `handle(method, path, headers, body)`: status, JSON or bytes, and headers.
+    """An HTTP server that answers with `handle(method, path, headers, body)`: status,
+    JSON or bytes, and headers.
 
-    It closes the connection without an answer if that returns `None`, and between `stop` and `start`.
+    It closes the connection without an answer if that returns `None`, and between
+    `stop` and `start`.
     """
 
     def __init__(self, handle):
@@ -31,12 +35,24 @@ class Web:
             def answer(self):
                 body = self.rfile.read(int(self.headers.get("content-length", 0)))
                 is_whole = len(body) == int(self.headers.get("content-length", 0))
-                if web.is_down or not is_whole or not (response := handle(self.command, self.path, self.headers, body)):
+                if (
+                    web.is_down
+                    or not is_whole
+                    or not (
+                        response := handle(self.command, self.path, self.headers, body)
+                    )
+                ):
                     return
                 status, answer, *headers = response
-                answer = answer if isinstance(answer, bytes) else json.dumps(answer).encode()
+                answer = (
+                    answer if isinstance(answer, bytes) else json.dumps(answer).encode()
+                )
                 self.send_response(status)
-                for header in [("content-type", "application/json"), ("content-length", len(answer)), *headers]:
+                for header in [
+                    ("content-type", "application/json"),
+                    ("content-length", len(answer)),
+                    *headers,
+                ]:
                     self.send_header(*header)
                 self.end_headers()
                 self.wfile.write(answer)
@@ -58,7 +74,9 @@ class Web:
 
 
 class Registry(Web):
-    """The part of Confluent's REST API that its serializers use. It keeps schemas as they are sent, and checks no compatibility."""
+    """The part of Confluent's REST API that its serializers use. It keeps schemas as
+    they are sent, and checks no compatibility.
+    """
 
     def __init__(self):
         self.schemas, self.subjects, self.hidden = [], {}, set()
@@ -66,26 +84,50 @@ class Registry(Web):
         self.option = f"schema.registry = '{self.url}'"
 
     def handle(self, method, path, _headers, body):
-        match method, [urllib.parse.unquote(part) for part in path.split("?")[0].strip("/").split("/")]:
-            case "GET", ["schemas", "ids", number] if 0 < int(number) <= len(self.schemas) and int(number) not in self.hidden:
+        match (
+            method,
+            [
+                urllib.parse.unquote(part)
+                for part in path.split("?")[0].strip("/").split("/")
+            ],
+        ):
+            case "GET", ["schemas", "ids", number] if (
+                0 < int(number) <= len(self.schemas) and int(number) not in self.hidden
+            ):
                 return 200, self.schemas[int(number) - 1]
-            case "GET", ["subjects", subject, "versions", version] if subject in self.subjects:
+            case "GET", ["subjects", subject, "versions", version] if (
+                subject in self.subjects
+            ):
                 versions = self.subjects[subject]
-                return 200, self.version(subject, versions[-1 if version == "latest" else int(version) - 1])
+                return 200, self.version(
+                    subject, versions[-1 if version == "latest" else int(version) - 1]
+                )
             case "POST", ["subjects", subject, *registers]:
-                schema = {name: value for name, value in json.loads(body).items() if value and name in ("schema", "schemaType", "references")}
+                schema = {
+                    name: value
+                    for name, value in json.loads(body).items()
+                    if value and name in ("schema", "schemaType", "references")
+                }
                 if registers and schema not in self.schemas:
                     self.schemas.append(schema)
-                number = self.schemas.index(schema) + 1 if schema in self.schemas else None
+                number = (
+                    self.schemas.index(schema) + 1 if schema in self.schemas else None
+                )
                 if registers and number not in self.subjects.setdefault(subject, []):
                     self.subjects[subject].append(number)
                 if number in self.subjects.get(subject, []):
                     # Clients of version 7.0 reject other members.
-                    return 200, {"id": number} if registers else self.version(subject, number)
+                    return 200, {"id": number} if registers else self.version(
+                        subject, number
+                    )
         return 404, {"error_code": 40401, "message": "not found"}
 
     def version(self, subject, number):
-        return self.schemas[number - 1] | {"id": number, "subject": subject, "version": self.subjects[subject].index(number) + 1}
+        return self.schemas[number - 1] | {
+            "id": number,
+            "subject": subject,
+            "version": self.subjects[subject].index(number) + 1,
+        }
 
 
 def sample(schema):
@@ -99,20 +141,27 @@ def sample(schema):
             return {name: sample(field) for name, field in fields.items()}
         case {"items": element}:
             return [sample(element)]
-    return {"boolean": True, "integer": 1, "number": 0.5, "string": "text"}[schema["type"]]
+    return {"boolean": True, "integer": 1, "number": 0.5, "string": "text"}[
+        schema["type"]
+    ]
 
 
 class Model(http.server.ThreadingHTTPServer):
-    """An endpoint whose vectors count words. The last element differs in every response, as the low bits of a real model's do.
+    """An endpoint whose vectors count words. The last element differs in every
+    response, as the low bits of a real model's do.
 
-    Its chat model answers with the prompt in capitals, or with a sample of the requested schema, unless `replies` has the prompt.
+    Its chat model answers with the prompt in capitals, or with a sample of the
+    requested schema, unless `replies` has the prompt.
     """
 
     request_queue_size = 64
 
     def __init__(self, dimensions=8):
         super().__init__(("127.0.0.1", 0), ModelHandler)
-        self.dimensions, self.url = dimensions, f"http://127.0.0.1:{self.server_port}/v1"
+        self.dimensions, self.url = (
+            dimensions,
+            f"http://127.0.0.1:{self.server_port}/v1",
+        )
         self.requests, self.fault, self.is_open = [], None, threading.Event()
         self.faults_by_text, self.replies, self.gates_by_text = {}, {}, {}
         self.usage = {"total_tokens": 10}
@@ -123,16 +172,31 @@ class Model(http.server.ThreadingHTTPServer):
     def vector(self, text):
         counts = [0.0] * (self.dimensions - 1)
         for word in re.findall(r"\w+", text.lower()):
-            counts[int(hashlib.sha256(word.encode()).hexdigest(), 16) % len(counts)] += 1
+            counts[
+                int(hashlib.sha256(word.encode()).hexdigest(), 16) % len(counts)
+            ] += 1
         return [*counts, len(self.requests) / 4096]
 
     def completion(self, request):
         """A reply is the content, or a dictionary of `content`, `refusal` and `finish_reason`."""
         [prompt] = request["input"]
         schema = request.get("response_format", {}).get("json_schema", {}).get("schema")
-        reply = self.replies.get(prompt, json.dumps(sample(schema)) if schema else prompt.upper())
-        message = {"role": "assistant", "content": None, "refusal": None} | (reply if isinstance(reply, dict) else {"content": reply})
-        return {"choices": [{"index": 0, "finish_reason": message.pop("finish_reason", "stop"), "message": message}], "usage": self.usage}
+        reply = self.replies.get(
+            prompt, json.dumps(sample(schema)) if schema else prompt.upper()
+        )
+        message = {"role": "assistant", "content": None, "refusal": None} | (
+            reply if isinstance(reply, dict) else {"content": reply}
+        )
+        return {
+            "choices": [
+                {
+                    "index": 0,
+                    "finish_reason": message.pop("finish_reason", "stop"),
+                    "message": message,
+                }
+            ],
+            "usage": self.usage,
+        }
 
     def texts(self):
         return [text for request in self.requests for text in request["input"]]
@@ -150,15 +214,36 @@ class ModelHandler(http.server.BaseHTTPRequestHandler):
         is_chat = self.path.endswith("/chat/completions")
         if is_chat:
             request["input"] = [request["messages"][-1]["content"]]
-        self.server.requests.append(request | {"path": self.path, "key": self.headers["authorization"], "at": time.monotonic()})
+        self.server.requests.append(
+            request
+            | {
+                "path": self.path,
+                "key": self.headers["authorization"],
+                "at": time.monotonic(),
+            }
+        )
         self.server.is_open.wait()
         for text in self.server.gates_by_text.keys() & set(request["input"]):
             self.server.gates_by_text[text].wait(60)
         # The index says which text an embedding is for, not the order.
-        data = [{"index": at, "embedding": self.server.vector(text)} for at, text in enumerate(request["input"])][::-1]
-        status, headers, body = self.server.fault or (200, {}, self.server.completion(request) if is_chat else {"data": data})
+        data = [
+            {"index": at, "embedding": self.server.vector(text)}
+            for at, text in enumerate(request["input"])
+        ][::-1]
+        status, headers, body = self.server.fault or (
+            200,
+            {},
+            self.server.completion(request) if is_chat else {"data": data},
+        )
         if any("poison" in text for text in request["input"]):
-            status, body = 400, {"error": {"message": "This model's maximum context length is 8192 tokens"}}
+            status, body = (
+                400,
+                {
+                    "error": {
+                        "message": "This model's maximum context length is 8192 tokens"
+                    }
+                },
+            )
         for text in self.server.faults_by_text.keys() & set(request["input"]):
             status, body = self.server.faults_by_text[text]
         self.send_response(status)

@@ -8,7 +8,13 @@ from harness.processes import spawn
 
 
 def launch(arguments, variables, program=None, pg_port=0):
-    command = [program or os.environ["TESTED_PROGRAM"], "standalone", "--log", os.environ.get("TESTED_LOG", "error"), *arguments]
+    command = [
+        program or os.environ["TESTED_PROGRAM"],
+        "standalone",
+        "--log",
+        os.environ.get("TESTED_LOG", "error"),
+        *arguments,
+    ]
     command += ["--pg-listen", f"127.0.0.1:{pg_port}", "--http-listen", "127.0.0.1:0"]
     return spawn(command, stdout=subprocess.PIPE, text=True, env=os.environ | variables)
 

@@ -30,13 +30,33 @@ def one_step(accepts):
 def scram(digest, password):
     """The server's side of RFC 5802."""
     first = (yield).removeprefix(b"n,,")
-    challenge = b"r=" + first.split(b",r=")[1] + b"server,s=" + base64.b64encode(b"salt") + b",i=4096"
+    challenge = (
+        b"r="
+        + first.split(b",r=")[1]
+        + b"server,s="
+        + base64.b64encode(b"salt")
+        + b",i=4096"
+    )
     final, proof = (yield challenge).split(b",p=")
-    salted, said = hashlib.pbkdf2_hmac(digest, password.encode(), b"salt", 4096), b",".join([first, challenge, final])
+    salted, said = (
+        hashlib.pbkdf2_hmac(digest, password.encode(), b"salt", 4096),
+        b",".join([first, challenge, final]),
+    )
     key = hmac.digest(salted, b"Client Key", digest)
-    expected = bytes(a ^ b for a, b in zip(key, hmac.digest(hashlib.new(digest, key).digest(), said, digest), strict=True))
+    expected = bytes(
+        a ^ b
+        for a, b in zip(
+            key,
+            hmac.digest(hashlib.new(digest, key).digest(), said, digest),
+            strict=True,
+        )
+    )
     signature = hmac.digest(hmac.digest(salted, b"Server Key", digest), said, digest)
-    yield b"v=" + base64.b64encode(signature) if base64.b64decode(proof) == expected else None
+    yield (
+        b"v=" + base64.b64encode(signature)
+        if base64.b64decode(proof) == expected
+        else None
+    )
 
 
 def log_in(client, upstream, exchange_for):
@@ -50,9 +70,15 @@ def log_in(client, upstream, exchange_for):
         elif api == API_VERSIONS:
             upstream.write(struct.pack(">i", len(request)) + request)
             upstream.flush()
-            known = [entry for entry in struct.iter_unpack(">hhh", frame(upstream)[10:]) if entry[0] not in (SASL_HANDSHAKE, SASL_AUTHENTICATE)]
+            known = [
+                entry
+                for entry in struct.iter_unpack(">hhh", frame(upstream)[10:])
+                if entry[0] not in (SASL_HANDSHAKE, SASL_AUTHENTICATE)
+            ]
             known += [(SASL_HANDSHAKE, 0, 1), (SASL_AUTHENTICATE, 0, 0)]
-            answer = struct.pack(">hi", 0, len(known)) + b"".join(struct.pack(">hhh", *entry) for entry in known)
+            answer = struct.pack(">hi", 0, len(known)) + b"".join(
+                struct.pack(">hhh", *entry) for entry in known
+            )
         elif api == SASL_HANDSHAKE:
             exchange = exchange_for(body[2:].decode())
             next(exchange)
@@ -61,7 +87,9 @@ def log_in(client, upstream, exchange_for):
             assert api == SASL_AUTHENTICATE
             reply = exchange.send(body[4:])
             is_over = not (reply or b"").startswith(b"r=")
-            answer = struct.pack(">hhi", 58 if reply is None else 0, -1, len(reply or b"")) + (reply or b"")
+            answer = struct.pack(
+                ">hhi", 58 if reply is None else 0, -1, len(reply or b"")
+            ) + (reply or b"")
         client.write(struct.pack(">ii", 4 + len(answer), number) + answer)
         client.flush()
         if is_over:
@@ -69,26 +97,45 @@ def log_in(client, upstream, exchange_for):
 
 
 class SaslProxy(socketserver.ThreadingTCPServer):
-    """`expiry_of(token)` says until when a bearer token is valid. There is no reauthentication: the first later request ends the connection."""
+    """`expiry_of(token)` says until when a bearer token is valid. There is no
+    reauthentication: the first later request ends the connection.
+    """
 
     daemon_threads = True
 
     def __init__(self, broker, folder, expiry_of=None):
         super().__init__(("127.0.0.1", 0), SaslConnection)
-        self.broker, self.port, self.expiry_of = broker, self.server_address[1], expiry_of
-        self.password, self.is_down, self.extensions, self.requests = PASSWORD, False, {}, set()
+        self.broker, self.port, self.expiry_of = (
+            broker,
+            self.server_address[1],
+            expiry_of,
+        )
+        self.password, self.is_down, self.extensions, self.requests = (
+            PASSWORD,
+            False,
+            {},
+            set(),
+        )
         self.bytes_per_second = math.inf
         # The connections with a request that the broker has not answered yet.
         self.busy = set()
         self.certificates = Certificates(folder)
-        self.context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=self.certificates.authority)
+        self.context = ssl.create_default_context(
+            ssl.Purpose.CLIENT_AUTH, cafile=self.certificates.authority
+        )
         self.context.load_cert_chain(self.certificates.bundle("server"))
         serve(self)
 
     def options(self, topic, mechanism):
-        given = {"bootstrap.server": f"127.0.0.1:{self.port}", "security.protocol": "sasl_ssl", "sasl.mechanism": mechanism}
+        given = {
+            "bootstrap.server": f"127.0.0.1:{self.port}",
+            "security.protocol": "sasl_ssl",
+            "sasl.mechanism": mechanism,
+        }
         given["ssl.ca.pem"] = self.certificates.authority.read_text()
-        return f"connector = 'kafka', topic = '{topic}', " + ", ".join(f"properties.{name} = '{value}'" for name, value in given.items())
+        return f"connector = 'kafka', topic = '{topic}', " + ", ".join(
+            f"properties.{name} = '{value}'" for name, value in given.items()
+        )
 
     def stop(self):
         self.is_down = True
@@ -99,23 +146,46 @@ class SaslProxy(socketserver.ThreadingTCPServer):
 
 class SaslConnection(socketserver.BaseRequestHandler):
     def accepts_token(self, message):
-        self.server.extensions = fields = dict(pair.split("=", 1) for pair in message.decode().split("\x01")[1:] if pair)
+        self.server.extensions = fields = dict(
+            pair.split("=", 1) for pair in message.decode().split("\x01")[1:] if pair
+        )
         self.expiry = self.server.expiry_of(fields.pop("auth").removeprefix("Bearer "))
         return time.time() < self.expiry
 
     def exchange_for(self, mechanism):
         if mechanism == "PLAIN":
-            return one_step(lambda message: message == f"\0{USER}\0{self.password}".encode())
-        return one_step(self.accepts_token) if mechanism == "OAUTHBEARER" else scram("sha" + mechanism[-3:], self.password)
+            return one_step(
+                lambda message: message == f"\0{USER}\0{self.password}".encode()
+            )
+        return (
+            one_step(self.accepts_token)
+            if mechanism == "OAUTHBEARER"
+            else scram("sha" + mechanism[-3:], self.password)
+        )
 
     def handle(self):
         proxy, self.password, self.expiry = self.server, self.server.password, math.inf
-        own, its = (b"127.0.0.1" + struct.pack(">i", port) for port in (proxy.port, proxy.broker.port))
+        own, its = (
+            b"127.0.0.1" + struct.pack(">i", port)
+            for port in (proxy.port, proxy.broker.port)
+        )
         with contextlib.suppress(OSError, struct.error):
-            client = proxy.context.wrap_socket(self.request, server_side=True).makefile("rwb")
-            upstream = socket.create_connection(("127.0.0.1", proxy.broker.port)).makefile("rwb")
-            is_logged_in = not proxy.is_down and log_in(client, upstream, self.exchange_for)
-            while is_logged_in and (request := frame(client)) and time.time() < self.expiry and proxy.password == self.password and not proxy.is_down:
+            client = proxy.context.wrap_socket(self.request, server_side=True).makefile(
+                "rwb"
+            )
+            upstream = socket.create_connection(
+                ("127.0.0.1", proxy.broker.port)
+            ).makefile("rwb")
+            is_logged_in = not proxy.is_down and log_in(
+                client, upstream, self.exchange_for
+            )
+            while (
+                is_logged_in
+                and (request := frame(client))
+                and time.time() < self.expiry
+                and proxy.password == self.password
+                and not proxy.is_down
+            ):
                 proxy.requests.add(request[:2] + request[8:200])
                 proxy.busy.add(self)
                 time.sleep(len(request) / proxy.bytes_per_second)

@@ -12,7 +12,9 @@ def unique_name(prefix):
 
 
 def connect(url, **options):
-    return psycopg.connect(url, **{"autocommit": True, "prepare_threshold": None} | options)
+    return psycopg.connect(
+        url, **{"autocommit": True, "prepare_threshold": None} | options
+    )
 
 
 def new_database(server):
@@ -34,5 +36,10 @@ def state(connection, statement):
 def texts(connection, query):
     """The rows of a query as the server prints them."""
     result = connection.execute(query).pgresult
-    cells = [[result.get_value(row, column) for column in range(result.nfields)] for row in range(result.ntuples)]
-    return [tuple(None if cell is None else cell.decode() for cell in row) for row in cells]
+    cells = [
+        [result.get_value(row, column) for column in range(result.nfields)]
+        for row in range(result.ntuples)
+    ]
+    return [
+        tuple(None if cell is None else cell.decode() for cell in row) for row in cells
+    ]

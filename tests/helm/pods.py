@@ -16,7 +16,10 @@ from pathlib import Path
 BINARY = sys.argv[1]
 OBJECTS = json.loads(Path(sys.argv[2]).read_text())["items"]
 SECRETS = {o["metadata"]["name"]: o["data"] for o in OBJECTS if o["kind"] == "Secret"}
-CLIENT = {**os.environ, "PGPASSWORD": base64.b64decode(SECRETS["eddyline-auth"]["password"]).decode()}
+CLIENT = {
+    **os.environ,
+    "PGPASSWORD": base64.b64decode(SECRETS["eddyline-auth"]["password"]).decode(),
+}
 
 
 class Pod:
@@ -40,20 +43,31 @@ class Pod:
                     (folder / key).write_bytes(base64.b64decode(value))
         local = {"$(POD_NAME)": self.name, "0.0.0.0": self.address}
         local |= {pod.host: pod.address for pod in pods}
-        local |= {m["mountPath"]: str(self.root / m["name"]) for m in self.container["volumeMounts"] if m["name"] != "spill"}
+        local |= {
+            m["mountPath"]: str(self.root / m["name"])
+            for m in self.container["volumeMounts"]
+            if m["name"] != "spill"
+        }
         env = {v["name"]: v["value"] for v in self.container["env"] if "value" in v}
         for old, new in local.items():
             env = {name: value.replace(old, new) for name, value in env.items()}
         with (self.root / "log").open("a") as log:
-            self.process = subprocess.Popen([BINARY, *self.container["args"]], env=env, stdout=log, stderr=log)
+            self.process = subprocess.Popen(
+                [BINARY, *self.container["args"]], env=env, stdout=log, stderr=log
+            )
 
     def is_ready(self):
         assert self.process.poll() is None, (self.root / "log").read_text()
-        ports = {port["name"]: port["containerPort"] for port in self.container["ports"]}
+        ports = {
+            port["name"]: port["containerPort"] for port in self.container["ports"]
+        }
         try:
             for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
                 get = self.container[probe]["httpGet"]
-                urllib.request.urlopen(f"http://{self.address}:{ports[get['port']]}{get['path']}", timeout=5).close()
+                urllib.request.urlopen(
+                    f"http://{self.address}:{ports[get['port']]}{get['path']}",
+                    timeout=5,
+                ).close()
         except OSError:
             return False
         return True
@@ -67,11 +81,28 @@ class Pod:
 
     def stop(self):
         self.process.terminate()
-        assert self.process.wait(self.spec["terminationGracePeriodSeconds"]) == 0, (self.root / "log").read_text()
+        assert self.process.wait(self.spec["terminationGracePeriodSeconds"]) == 0, (
+            self.root / "log"
+        ).read_text()
 
     def sql(self, text):
-        command = ["psql", "-XAtq", "-h", self.address, "-p", "4566", "-U", "root", "-d", "dev", "-c", text]
-        return subprocess.check_output(command, env=CLIENT, text=True, timeout=90).strip()
+        command = [
+            "psql",
+            "-XAtq",
+            "-h",
+            self.address,
+            "-p",
+            "4566",
+            "-U",
+            "root",
+            "-d",
+            "dev",
+            "-c",
+            text,
+        ]
+        return subprocess.check_output(
+            command, env=CLIENT, text=True, timeout=90
+        ).strip()
 
 
 def start_all(pods):
@@ -91,7 +122,11 @@ def kill_all(pods):
 def check(pods):
     start_all(pods)
     frontend = next(pod for pod in pods if "frontend" in pod.name)
-    subprocess.run([Path(__file__).parents[1] / "packages/tutorial.sh", frontend.address], env=CLIENT, check=True)
+    subprocess.run(
+        [Path(__file__).parents[1] / "packages/tutorial.sh", frontend.address],
+        env=CLIENT,
+        check=True,
+    )
     frontend.sql("CREATE TABLE restarts (pod TEXT)")
     frontend.sql("CREATE MATERIALIZED VIEW total AS SELECT count(*) FROM restarts")
     for pod in reversed(pods):
@@ -109,8 +144,16 @@ def check(pods):
 
 
 def main():
-    replicas = [(o, n) for o in OBJECTS if o["kind"] == "StatefulSet" for n in range(o["spec"]["replicas"])]
-    pods = [Pod(owner, ordinal, f"127.0.46.{n}") for n, (owner, ordinal) in enumerate(replicas, 1)]
+    replicas = [
+        (o, n)
+        for o in OBJECTS
+        if o["kind"] == "StatefulSet"
+        for n in range(o["spec"]["replicas"])
+    ]
+    pods = [
+        Pod(owner, ordinal, f"127.0.46.{n}")
+        for n, (owner, ordinal) in enumerate(replicas, 1)
+    ]
     try:
         check(pods)
     finally:

@@ -1,4 +1,6 @@
-"""The Helm chart, against a private Kubernetes API server. `TESTED_KUBERNETES` can name the folder with its programs."""
+"""The Helm chart, against a private Kubernetes API server. `TESTED_KUBERNETES` can name
+the folder with its programs.
+"""
 
 import os
 from pathlib import Path
@@ -15,4 +17,9 @@ def test_the_chart_is_valid_and_its_pods_survive_restarts():
     require("psql")
     programs = program_folder("TESTED_KUBERNETES", "kube-apiserver", *PACKAGES)
     ports = {name: free_port() for name in ("ETCD_PORT", "PEER_PORT", "API_PORT")}
-    run_program(Path(__file__).with_name("run.sh"), os.environ["TESTED_PROGRAM"], PATH=f"{programs}:{os.environ['PATH']}", **ports)
+    run_program(
+        Path(__file__).with_name("run.sh"),
+        os.environ["TESTED_PROGRAM"],
+        PATH=f"{programs}:{os.environ['PATH']}",
+        **ports,
+    )

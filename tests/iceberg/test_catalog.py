@@ -17,28 +17,47 @@ pytestmark = pytest.mark.cluster_nightly
 
 
 def start(server, catalog, key="PRIMARY KEY", **options):
-    server.run(f"CREATE TABLE t (id int {key}, n int) {'' if key else 'APPEND ONLY'}", "INSERT INTO t SELECT i, 0 FROM generate_series(1, 50) i")
-    server.run(f"CREATE SINK s FROM t {sink(type='upsert' if key else 'append-only', **catalog.options() | options)}")
+    server.run(
+        f"CREATE TABLE t (id int {key}, n int) {'' if key else 'APPEND ONLY'}",
+        "INSERT INTO t SELECT i, 0 FROM generate_series(1, 50) i",
+    )
+    server.run(
+        f"CREATE SINK s FROM t {sink(type='upsert' if key else 'append-only', **catalog.options() | options)}"
+    )
     deliver(server)
 
 
 def assert_delivered(server, catalog, name="db.t"):
     deliver(server)
-    assert tuples(catalog.table(name).scan().to_arrow().select(["id", "n"])) == ordered(server.connection.execute("TABLE t"))
+    assert tuples(catalog.table(name).scan().to_arrow().select(["id", "n"])) == ordered(
+        server.connection.execute("TABLE t")
+    )
 
 
 def expect_health(server, name, status, cause=""):
-    server.expect(f"SELECT status, cause FROM eddy_catalog.health WHERE name = '{name}'", lambda rows: rows[0][0] == status and cause in str(rows))
+    server.expect(
+        f"SELECT status, cause FROM eddy_catalog.health WHERE name = '{name}'",
+        lambda rows: rows[0][0] == status and cause in str(rows),
+    )
 
 
 @pytest.mark.cluster_sample
 def test_a_commit_whose_reply_is_lost_is_not_repeated(server, lake_catalog):
-    start(server, lake_catalog, key="", enable_compaction="false", **lake_catalog.options(namespace="a.b"))
+    start(
+        server,
+        lake_catalog,
+        key="",
+        enable_compaction="false",
+        **lake_catalog.options(namespace="a.b"),
+    )
     late = []
     for hooks in [
         [lambda apply: apply() and failure(500)],
         [lambda apply: apply() and apply()],
-        [lambda apply: late.append(apply) or failure(504), lambda apply: late[0]() and apply()],
+        [
+            lambda apply: late.append(apply) or failure(504),
+            lambda apply: late[0]() and apply(),
+        ],
         [lambda _: failure(503)] * 5,
     ]:
         lake_catalog.on_commit += hooks
@@ -47,7 +66,9 @@ def test_a_commit_whose_reply_is_lost_is_not_repeated(server, lake_catalog):
         assert_delivered(server, lake_catalog, "a.b.t")
 
 
-def test_another_writer_rewrites_the_files_and_expires_our_snapshots(server, lake_catalog):
+def test_another_writer_rewrites_the_files_and_expires_our_snapshots(
+    server, lake_catalog
+):
     def rewrite_first(apply):
         table = lake_catalog.table()
         table.overwrite(table.scan().to_arrow().sort_by([("id", "descending")]))
@@ -60,7 +81,9 @@ def test_another_writer_rewrites_the_files_and_expires_our_snapshots(server, lak
     server.kill()
     rewrite_first(dict)
     table = lake_catalog.table()
-    table.maintenance.expire_snapshots().by_ids([old.snapshot_id for old in table.snapshots()[:-1]]).commit()
+    table.maintenance.expire_snapshots().by_ids(
+        [old.snapshot_id for old in table.snapshots()[:-1]]
+    ).commit()
     server.restart()
     server.run("DELETE FROM t WHERE id = 5")
     assert_delivered(server, lake_catalog)
@@ -68,7 +91,10 @@ def test_another_writer_rewrites_the_files_and_expires_our_snapshots(server, lak
 
 def test_a_delete_during_compaction_stays(server, lake_catalog):
     start(server, lake_catalog)
-    lake_catalog.on_commit += [lambda apply: apply(), lambda apply: lake_catalog.table().delete("id = 50") or apply()]
+    lake_catalog.on_commit += [
+        lambda apply: apply(),
+        lambda apply: lake_catalog.table().delete("id = 50") or apply(),
+    ]
     server.run("DELETE FROM t WHERE id < 49")
     until(server.metrics, lambda text: 'result="conflict"' in text)
     assert tuples(lake_catalog.table().scan().to_arrow()) == [(49, 0)]
@@ -76,14 +102,29 @@ def test_a_delete_during_compaction_stays(server, lake_catalog):
 
 def test_columns_are_matched_by_name(server, lake_catalog):
     lake_catalog.namespaces.add("db")
-    table = lake_catalog.client().create_table("db.t", pa.schema({"gone": pa.int32(), "n": pa.int64(), "other": pa.string(), "id": pa.int32()}))
+    table = lake_catalog.client().create_table(
+        "db.t",
+        pa.schema(
+            {
+                "gone": pa.int32(),
+                "n": pa.int64(),
+                "other": pa.string(),
+                "id": pa.int32(),
+            }
+        ),
+    )
     table.update_schema().delete_column("gone").commit()
     start(server, lake_catalog, create_table_if_not_exists="false")
     lake_catalog.table().update_schema().move_first("id").commit()
     lake_catalog.table().update_spec().add_identity("n").commit()
     server.run("UPDATE t SET n = id WHERE id < 4")
     assert_delivered(server, lake_catalog)
-    assert "has type long" in server.refusal(f"CREATE SINK u AS SELECT id, 'a' AS n FROM t {sink(type='upsert', **lake_catalog.options())}")[1]
+    assert (
+        "has type long"
+        in server.refusal(
+            f"CREATE SINK u AS SELECT id, 'a' AS n FROM t {sink(type='upsert', **lake_catalog.options())}"
+        )[1]
+    )
 
 
 def test_a_dropped_column_is_not_added_again(server, lake_catalog):
@@ -93,14 +134,24 @@ def test_a_dropped_column_is_not_added_again(server, lake_catalog):
     expect_health(server, "s", "stalled", 'no column "n"')
 
 
-@pytest.mark.parametrize(("change", "status"), [("does not exist", "stalled"), ("replaced", "failed"), ("rolled back", "failed")])
-def test_a_table_that_loses_our_commits_stops_sink_and_source(server, lake_catalog, change, status):
+@pytest.mark.parametrize(
+    ("change", "status"),
+    [("does not exist", "stalled"), ("replaced", "failed"), ("rolled back", "failed")],
+)
+def test_a_table_that_loses_our_commits_stops_sink_and_source(
+    server, lake_catalog, change, status
+):
     start(server, lake_catalog)
-    server.run(f"CREATE TABLE back (*) {source(**lake_catalog.options())}", "INSERT INTO t VALUES (0, 0)")
+    server.run(
+        f"CREATE TABLE back (*) {source(**lake_catalog.options())}",
+        "INSERT INTO t VALUES (0, 0)",
+    )
     server.expect("SELECT count(*) FROM back", [("51",)])
     table = lake_catalog.table()
     if change == "rolled back":
-        table.manage_snapshots().rollback_to_snapshot(table.snapshots()[0].snapshot_id).commit()
+        table.manage_snapshots().rollback_to_snapshot(
+            table.snapshots()[0].snapshot_id
+        ).commit()
     elif change == "replaced":
         lake_catalog.client().create_table("db.t", table.schema())
     else:
@@ -116,18 +167,38 @@ def test_oauth_vended_credentials_and_outages(server, lake_catalog, bucket):
     tokens, down, keys = [], set(), itertools.count()
 
     def log_in(_method, _path, _headers, body):
-        assert body == b"grant_type=client_credentials&client_id=me&client_secret=hush%2B1&scope=lake"
+        assert (
+            body
+            == b"grant_type=client_credentials&client_id=me&client_secret=hush%2B1&scope=lake"
+        )
         tokens.append(f"token{time.time()}")
-        return failure(503) if "token endpoint" in down else (200, {"access_token": tokens[-1], "expires_in": 3600})
+        return (
+            failure(503)
+            if "token endpoint" in down
+            else (200, {"access_token": tokens[-1], "expires_in": 3600})
+        )
 
     def guard(_method, _path, headers, _body):
         assert headers["x-iceberg-access-delegation"] == "vended-credentials"
-        return failure(503) if "catalog" in down else headers["authorization"].split()[1] not in tokens and failure(401)
+        return (
+            failure(503)
+            if "catalog" in down
+            else headers["authorization"].split()[1] not in tokens and failure(401)
+        )
 
     lake_catalog.guard, lake_catalog.warehouse = guard, "s3://bucket/lake"
-    store = {"s3.endpoint": f"http://127.0.0.1:{bucket.server_port}", "s3.access-key-id": "a", "s3.secret-access-key": "b"}
+    store = {
+        "s3.endpoint": f"http://127.0.0.1:{bucket.server_port}",
+        "s3.access-key-id": "a",
+        "s3.secret-access-key": "b",
+    }
     lake_catalog.vend = lambda: store | {"s3.session-token": str(next(keys))}
-    options = {"catalog.credential": "me:hush+1", "catalog.oauth2_server_uri": Web(log_in).url, "catalog.scope": "lake", "vended_credentials": "true"}
+    options = {
+        "catalog.credential": "me:hush+1",
+        "catalog.oauth2_server_uri": Web(log_in).url,
+        "catalog.scope": "lake",
+        "vended_credentials": "true",
+    }
     start(server, lake_catalog, **options)
     for part in ["token endpoint", "catalog", "object"]:
         key = bucket.last_put_headers["x-amz-security-token"]
@@ -147,29 +218,73 @@ def test_oauth_vended_credentials_and_outages(server, lake_catalog, bucket):
 
 
 def test_a_long_token_that_the_catalog_repeats_is_redacted(server, lake_catalog):
-    lake_catalog.guard = lambda _method, _path, headers, _body: (403, {"error": {"message": f"{headers['authorization']} is unknown"}})
+    lake_catalog.guard = lambda _method, _path, headers, _body: (
+        403,
+        {"error": {"message": f"{headers['authorization']} is unknown"}},
+    )
     options = source(**lake_catalog.options(), catalog__token="hush" * 200)
-    assert "Bearer *** is unknown" in server.refusal(f"CREATE SOURCE lake (*) {options}")[1]
+    assert (
+        "Bearer *** is unknown"
+        in server.refusal(f"CREATE SOURCE lake (*) {options}")[1]
+    )
 
 
 def test_signatures_are_those_of_botocore(server, lake_catalog):
     def guard(method, path, headers, body):
-        names = headers["authorization"].split("SignedHeaders=")[1].split(",")[0].split(";")
-        request = AWSRequest(method, lake_catalog.url + path, {name: headers[name] for name in names}, body)
+        names = (
+            headers["authorization"].split("SignedHeaders=")[1].split(",")[0].split(";")
+        )
+        request = AWSRequest(
+            method,
+            lake_catalog.url + path,
+            {name: headers[name] for name in names},
+            body,
+        )
         request.context["timestamp"] = headers["x-amz-date"]
         signer = SigV4Auth(Credentials("key", "secret"), "s3tables", "eu-west-1")
-        signature = signer.signature(signer.string_to_sign(request, signer.canonical_request(request)), request)
-        return not (headers["authorization"].endswith(signature) and headers["x-amz-content-sha256"] == signer.payload(request)) and failure(403)
+        signature = signer.signature(
+            signer.string_to_sign(request, signer.canonical_request(request)), request
+        )
+        return not (
+            headers["authorization"].endswith(signature)
+            and headers["x-amz-content-sha256"] == signer.payload(request)
+        ) and failure(403)
 
     lake_catalog.guard = guard
-    options = {"catalog.rest.sigv4_enabled": "true", "catalog.rest.signing_name": "s3tables", "s3.region": "eu-west-1", "s3.access.key": "key"}
-    start(server, lake_catalog, s3__secret__key="secret", warehouse__path="arn:aws:s3tables:bucket/a", **options)
-    assert "403" in server.refusal(f"CREATE SOURCE b (*) {source(s3__secret__key='wrong', **options, **lake_catalog.options())}")[1]
+    options = {
+        "catalog.rest.sigv4_enabled": "true",
+        "catalog.rest.signing_name": "s3tables",
+        "s3.region": "eu-west-1",
+        "s3.access.key": "key",
+    }
+    start(
+        server,
+        lake_catalog,
+        s3__secret__key="secret",
+        warehouse__path="arn:aws:s3tables:bucket/a",
+        **options,
+    )
+    assert (
+        "403"
+        in server.refusal(
+            f"CREATE SOURCE b (*) {source(s3__secret__key='wrong', **options, **lake_catalog.options())}"
+        )[1]
+    )
 
 
 def test_a_catalog_gives_no_access_to_the_servers_files(server, lake_catalog):
     start(server, lake_catalog)
-    server.run("CREATE ROLE guest", "GRANT CREATE ON SCHEMA public TO guest", f"CREATE SOURCE theirs (*) {source(**lake_catalog.options())}", "SET ROLE guest")
+    server.run(
+        "CREATE ROLE guest",
+        "GRANT CREATE ON SCHEMA public TO guest",
+        f"CREATE SOURCE theirs (*) {source(**lake_catalog.options())}",
+        "SET ROLE guest",
+    )
     server.run(f"CREATE SOURCE own (*) {source(**lake_catalog.options())}")
-    for statement in ["TABLE own", "TABLE theirs", 'TABLE "theirs$files"', f"CREATE SINK u AS SELECT 1 AS id {sink(type='upsert', primary_key='id', **lake_catalog.options())}"]:
+    for statement in [
+        "TABLE own",
+        "TABLE theirs",
+        'TABLE "theirs$files"',
+        f"CREATE SINK u AS SELECT 1 AS id {sink(type='upsert', primary_key='id', **lake_catalog.options())}",
+    ]:
         assert server.refusal(statement)[0] == "42501"

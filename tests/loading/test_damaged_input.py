@@ -1,4 +1,6 @@
-"""Arrow's and Parquet's decoders panic on some damaged input. That is the sender's error, and must not raise the alert for a bug."""
+"""Arrow's and Parquet's decoders panic on some damaged input. That is the sender's
+error, and must not raise the alert for a bug.
+"""
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -9,7 +11,9 @@ TABLE = pa.table({"i": [1, None, 3], "s": ["a", "b", None]})
 
 
 def damaged(content, places, bits):
-    return (content[:at] + bytes([content[at] ^ bits]) + content[at + 1 :] for at in places)
+    return (
+        content[:at] + bytes([content[at] ^ bits]) + content[at + 1 :] for at in places
+    )
 
 
 def test_an_arrow_stream(server):
@@ -18,17 +22,28 @@ def test_an_arrow_stream(server):
     with pa.ipc.new_stream(stream, TABLE.schema) as writer:
         writer.write_table(TABLE)
     content = stream.getvalue().to_pybytes()
-    answers = [server.post("/v1/tables/t/rows", body, "application/vnd.apache.arrow.stream") for body in damaged(content, range(0, len(content), 4), 0x7F)]
+    answers = [
+        server.post("/v1/tables/t/rows", body, "application/vnd.apache.arrow.stream")
+        for body in damaged(content, range(0, len(content), 4), 0x7F)
+    ]
     assert all(answer.status_code < 500 for answer in answers)
     assert any("a buffer is too short" in answer.text for answer in answers)
     assert "eddyline_panics_total 0\n" in server.metrics()
 
 
 def test_a_parquet_file(server, folder):
-    pq.write_table(TABLE, folder / "good.parquet", compression="none", write_statistics=False)
+    pq.write_table(
+        TABLE, folder / "good.parquet", compression="none", write_statistics=False
+    )
     messages = []
-    for number, content in enumerate(damaged((folder / "good.parquet").read_bytes(), range(4, 80), 0x06)):
+    for number, content in enumerate(
+        damaged((folder / "good.parquet").read_bytes(), range(4, 80), 0x06)
+    ):
         (folder / f"{number}.parquet").write_bytes(content)
-        messages.append(outcome(server, f"SELECT * FROM read_parquet('{folder}/{number}.parquet')")[1])
+        messages.append(
+            outcome(server, f"SELECT * FROM read_parquet('{folder}/{number}.parquet')")[
+                1
+            ]
+        )
     assert any("a page is damaged" in message for message in messages)
     assert "eddyline_panics_total 0\n" in server.metrics()

@@ -46,17 +46,33 @@ def comment_text(comment: str) -> str:
 
 def parse_columns(body: str) -> list[CatalogColumn]:
     fields = re.findall(r"((?: +/// .*\n)+) +(\w+): (?:Option<(.*)>|(.*)),", body)
-    return [CatalogColumn(name, SQL_TYPES[optional or required], comment_text(comment)) for comment, name, optional, required in fields]
+    return [
+        CatalogColumn(name, SQL_TYPES[optional or required], comment_text(comment))
+        for comment, name, optional, required in fields
+    ]
 
 
 def read_tables() -> list[CatalogTable]:
-    structs = re.findall(r"(?<=\n)((?:    /// .*\n)+)(?: +#.*\n)? +(\w+): \w+ \{\n((?: {8}.*\n)+)", (ROOT / SOURCE).read_text("utf-8"))
-    return [CatalogTable(name, comment_text(comment), parse_columns(body)) for comment, name, body in structs]
+    structs = re.findall(
+        r"(?<=\n)((?:    /// .*\n)+)(?: +#.*\n)? +(\w+): \w+ \{\n((?: {8}.*\n)+)",
+        (ROOT / SOURCE).read_text("utf-8"),
+    )
+    return [
+        CatalogTable(name, comment_text(comment), parse_columns(body))
+        for comment, name, body in structs
+    ]
 
 
 def catalog_page(tables: list[CatalogTable]) -> str:
     parts = [INTRODUCTION]
     for declared in tables:
-        rows = ([f"`{column.name}`", column.sql_type, column.description] for column in declared.columns)
-        parts += [f"## {declared.name}", declared.description, table(["Column", "Type", "Description"], rows)]
+        rows = (
+            [f"`{column.name}`", column.sql_type, column.description]
+            for column in declared.columns
+        )
+        parts += [
+            f"## {declared.name}",
+            declared.description,
+            table(["Column", "Type", "Description"], rows),
+        ]
     return page(SOURCE, parts)

@@ -1,6 +1,7 @@
 """Generates the function reference from `src/expr/functions/reference/*.txt`.
 
-Each file is one page. Its lines are `key: value`, and blank lines separate the header and the entries.
+Each file is one page. Its lines are `key: value`, and blank lines separate the header
+and the entries.
 
     title         header: the page's heading
     note          header: a paragraph of the introduction
@@ -46,8 +47,14 @@ class Entry:
     examples: list[Example] = field(default_factory=list)
 
     def functions(self) -> set[str]:
-        """Names that are followed by arguments, or that stand alone like `current_date`. Operators have none."""
-        return {found[1] for signature in self.signatures if (found := re.match(r"(\w+)(\(| \[\(| -> \w+$)", signature))}
+        """Names that are followed by arguments, or that stand alone like
+        `current_date`. Operators have none.
+        """
+        return {
+            found[1]
+            for signature in self.signatures
+            if (found := re.match(r"(\w+)(\(| \[\(| -> \w+$)", signature))
+        }
 
 
 @dataclass
@@ -88,27 +95,52 @@ def parse_chapter(name: str, text: str) -> Chapter:
 
 
 def read_chapters() -> list[Chapter]:
-    chapters = [parse_chapter(path.stem, path.read_text("utf-8")) for path in (ROOT / SOURCE).glob("*.txt")]
+    chapters = [
+        parse_chapter(path.stem, path.read_text("utf-8"))
+        for path in (ROOT / SOURCE).glob("*.txt")
+    ]
     return sorted(chapters, key=lambda chapter: chapter.title)
 
 
 def result_lines(rows: list[tuple[str | None, ...]]) -> list[str]:
-    return "\n".join(" | ".join("NULL" if cell is None else cell or "(empty)" for cell in row) for row in rows).splitlines()
+    return "\n".join(
+        " | ".join("NULL" if cell is None else cell or "(empty)" for cell in row)
+        for row in rows
+    ).splitlines()
 
 
 def entry_row(entry: Entry) -> list[str]:
     examples = []
     for example in entry.examples:
         separator = " " if len(example.result) == 1 else "<br>"
-        examples.append(separator.join([f"`{example.query}` →", *(f"`{line}`" for line in example.result)]))
-    return ["<br>".join(f"`{signature}`" for signature in entry.signatures), entry.description, "<br>".join(examples)]
+        examples.append(
+            separator.join(
+                [f"`{example.query}` →", *(f"`{line}`" for line in example.result)]
+            )
+        )
+    return [
+        "<br>".join(f"`{signature}`" for signature in entry.signatures),
+        entry.description,
+        "<br>".join(examples),
+    ]
 
 
 def chapter_page(chapter: Chapter) -> str:
-    parts = [f"# {chapter.title}", *chapter.notes, "[Functions and operators](../../functions.md) explains the notation."]
+    parts = [
+        f"# {chapter.title}",
+        *chapter.notes,
+        "[Functions and operators](../../functions.md) explains the notation.",
+    ]
     if chapter.setup:
-        parts += ["The examples run in order, after:", "```sql\n" + "".join(f"{statement};\n" for statement in chapter.setup) + "```"]
-    parts.append(table(["Signature", "Description", "Example"], map(entry_row, chapter.entries)))
+        parts += [
+            "The examples run in order, after:",
+            "```sql\n"
+            + "".join(f"{statement};\n" for statement in chapter.setup)
+            + "```",
+        ]
+    parts.append(
+        table(["Signature", "Description", "Example"], map(entry_row, chapter.entries))
+    )
     return page(f"{SOURCE}/{chapter.name}.txt", parts)
 
 
@@ -116,5 +148,8 @@ def index_page(chapters: list[Chapter]) -> str:
     parts = [INTRODUCTION]
     for chapter in chapters:
         names = ", ".join(f"`{name}`" for name in sorted(chapter.functions()))
-        parts += [f"## {chapter.title}", f"[Reference](reference/functions/{chapter.name}.md): {names}."]
+        parts += [
+            f"## {chapter.title}",
+            f"[Reference](reference/functions/{chapter.name}.md): {names}.",
+        ]
     return page(SOURCE, parts)

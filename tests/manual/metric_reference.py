@@ -1,7 +1,8 @@
 """Generates the reference of the Prometheus metrics.
 
-A recorded metric is absent from a scrape until its first event, so it is read from the code: the help text from the registry,
-and type and labels from the macro calls. The metrics that `/metrics` computes for each request are read from a scrape.
+A recorded metric is absent from a scrape until its first event, so it is read from the
+code: the help text from the registry, and type and labels from the macro calls. The
+metrics that `/metrics` computes for each request are read from a scrape.
 """
 
 import re
@@ -11,7 +12,9 @@ from harness import ROOT
 from manual.generated import page, table
 
 SOURCE = "src/env/metrics.rs"
-MACRO_CALL = re.compile(r'\b(counter|gauge|histogram)!\(\s*"(\w+)"((?:[^()]|\([^()]*\))*)\)')
+MACRO_CALL = re.compile(
+    r'\b(counter|gauge|histogram)!\(\s*"(\w+)"((?:[^()]|\([^()]*\))*)\)'
+)
 INTRODUCTION = """# Metrics
 
 Each node serves its own metrics at `GET /metrics` on its HTTP port, in Prometheus' text format. \
@@ -41,7 +44,9 @@ def labels_of_call(arguments: str, source: str) -> set[str]:
 
 def recorded_metrics() -> dict[str, Metric]:
     registry = re.sub(r"\\\n\s*", "", (ROOT / SOURCE).read_text("utf-8"))
-    descriptions = dict(re.findall(r'\(\s*"(eddyline_\w+)",\s*"([^"]+)",?\s*\)', registry))
+    descriptions = dict(
+        re.findall(r'\(\s*"(eddyline_\w+)",\s*"([^"]+)",?\s*\)', registry)
+    )
     metrics: dict[str, Metric] = {}
     for path in sorted((ROOT / "src").rglob("*.rs")):
         source = path.read_text("utf-8")
@@ -49,8 +54,12 @@ def recorded_metrics() -> dict[str, Metric]:
             # Sums of seconds are recorded as gauges, and exposed as counters.
             kind = "counter" if name.endswith("_total") else macro
             metric = Metric(kind, labels_of_call(arguments, source), descriptions[name])
-            assert metrics.setdefault(name, metric) == metric, f"{name} is recorded with different types or labels"
-    assert metrics.keys() == descriptions.keys(), f"never recorded: {descriptions.keys() - metrics.keys()}"
+            assert metrics.setdefault(name, metric) == metric, (
+                f"{name} is recorded with different types or labels"
+            )
+    assert metrics.keys() == descriptions.keys(), (
+        f"never recorded: {descriptions.keys() - metrics.keys()}"
+    )
     return metrics
 
 
@@ -61,13 +70,25 @@ def scraped_metrics(text: str) -> dict[str, Metric]:
     for name, kind in re.findall(r"^# TYPE (\w+) (\w+)", text, re.MULTILINE):
         series = f"{name}_count" if kind == "histogram" else name
         if samples := re.findall(rf"^{series}[{{ ].*", text, re.MULTILINE):
-            metrics[name] = Metric(kind, set(re.findall(r'[{,](\w+)="', "".join(samples))), descriptions[name])
+            metrics[name] = Metric(
+                kind,
+                set(re.findall(r'[{,](\w+)="', "".join(samples))),
+                descriptions[name],
+            )
     return metrics
 
 
 def metrics_page(metrics: dict[str, Metric]) -> str:
     rows = (
-        [f"`{name}`", metric.kind, ", ".join(f"`{label}`" for label in sorted(metric.labels)), metric.description]
+        [
+            f"`{name}`",
+            metric.kind,
+            ", ".join(f"`{label}`" for label in sorted(metric.labels)),
+            metric.description,
+        ]
         for name, metric in sorted(metrics.items())
     )
-    return page(f"{SOURCE} and the /metrics endpoint", [INTRODUCTION, table(["Metric", "Type", "Labels", "Description"], rows)])
+    return page(
+        f"{SOURCE} and the /metrics endpoint",
+        [INTRODUCTION, table(["Metric", "Type", "Labels", "Description"], rows)],
+    )

@@ -1,7 +1,8 @@
 """The fenced blocks of the manual, and how their output is compared.
 
-A `sql`, `sh` or `python` block must print what the `text` block directly below it shows, or nothing if there is none.
-There, `...` matches any text within a line, and a line of only `...` matches any lines. Column widths and blank lines do not count.
+A `sql`, `sh` or `python` block must print what the `text` block directly below it
+shows, or nothing if there is none. There, `...` matches any text within a line, and a
+line of only `...` matches any lines. Column widths and blank lines do not count.
 
 Options follow the language on the opening fence of either block, where readers do not see them:
 
@@ -23,9 +24,20 @@ from harness import ROOT
 
 PROGRAM_LANGUAGES = {"sql", "sh", "python"}
 DATA_LANGUAGES = {"synopsis", "html", "json", "toml", "yaml"}
-OPTIONS = {"skip", "poll", "fails", "on", "server", "background", "file", "numbers-vary"}
+OPTIONS = {
+    "skip",
+    "poll",
+    "fails",
+    "on",
+    "server",
+    "background",
+    "file",
+    "numbers-vary",
+}
 # Pages for contributors, and generated pages, which `test_reference.py` checks.
-OTHER_PAGES = re.compile(r"docs/(decisions/|ARCHITECTURE|FORMAT|benchmarks|scaling|functions|reference/(functions|catalog|metrics))")
+OTHER_PAGES = re.compile(
+    r"docs/(decisions/|ARCHITECTURE|FORMAT|benchmarks|scaling|functions|reference/(functions|catalog|metrics))"
+)
 FENCES = re.compile(
     r"^```(?P<info>[^\n]*)\n(?P<code>.*?)^```\n(?P<output>```text(?P<output_info>[^\n]*)\n(?P<expected>.*?)^```\n|)",
     re.MULTILINE | re.DOTALL,
@@ -44,33 +56,65 @@ class Block:
 
     def matches(self, output: str) -> bool:
         lines = self.normalized(self.expected)
-        pattern = "".join(r"(?:.*\n)*" if line == "..." else ".*".join(map(re.escape, line.split("..."))) + "\n" for line in lines)
-        return re.fullmatch(pattern, "".join(f"{line}\n" for line in self.normalized(output))) is not None
+        pattern = "".join(
+            r"(?:.*\n)*"
+            if line == "..."
+            else ".*".join(map(re.escape, line.split("..."))) + "\n"
+            for line in lines
+        )
+        return (
+            re.fullmatch(
+                pattern, "".join(f"{line}\n" for line in self.normalized(output))
+            )
+            is not None
+        )
 
     def normalized(self, text: str) -> list[str]:
         if "numbers-vary" in self.options:
             text = re.sub(r"\d+(\.\d+)?", "0", text)
-        return [re.sub(r"-{3,}", "---", " ".join(line.split())) for line in text.splitlines() if line.strip()]
+        return [
+            re.sub(r"-{3,}", "---", " ".join(line.split()))
+            for line in text.splitlines()
+            if line.strip()
+        ]
 
 
 def manual_pages() -> list[str]:
-    pages = sorted(str(path.relative_to(ROOT)) for path in (ROOT / "docs").rglob("*.md"))
+    pages = sorted(
+        str(path.relative_to(ROOT)) for path in (ROOT / "docs").rglob("*.md")
+    )
     return ["README.md", *(page for page in pages if not OTHER_PAGES.match(page))]
 
 
 def parse(text: str) -> list[Block]:
-    """The blocks that are run, saved or skipped. An unknown kind of block is an error, so that none is overlooked."""
+    """The blocks that are run, saved or skipped. An unknown kind of block is an error,
+    so that none is overlooked.
+    """
     assert "```" not in FENCES.sub("", text), "a fence is indented or not closed"
     blocks = []
     for found in FENCES.finditer(text):
         line = text.count("\n", 0, found.start()) + 1
         output_info = found["output_info"] or ""
         language, *words = shlex.split(found["info"] + output_info) or [""]
-        options = {name: value for name, _, value in (word.partition("=") for word in words)}
-        assert language in PROGRAM_LANGUAGES | DATA_LANGUAGES and options.keys() <= OPTIONS, f"line {line}: unknown fence {found['info']!r}"
+        options = {
+            name: value for name, _, value in (word.partition("=") for word in words)
+        }
+        assert (
+            language in PROGRAM_LANGUAGES | DATA_LANGUAGES and options.keys() <= OPTIONS
+        ), f"line {line}: unknown fence {found['info']!r}"
         assert options.get("skip") != "", f"line {line}: skip needs a reason"
         if language in PROGRAM_LANGUAGES or "file" in options:
-            blocks.append(Block(line, language, options, found["code"], found["expected"] or "", output_info, found.span("output")))
+            blocks.append(
+                Block(
+                    line,
+                    language,
+                    options,
+                    found["code"],
+                    found["expected"] or "",
+                    output_info,
+                    found.span("output"),
+                )
+            )
     return blocks
 
 
@@ -79,5 +123,9 @@ def with_outputs(text: str, outputs: list[tuple[Block, str]]) -> str:
     for block, output in reversed(outputs):
         shown = "\n".join(line.rstrip() for line in output.splitlines()).strip("\n")
         start, end = block.output_span
-        text = text[:start] + (f"```text{block.output_info}\n{shown}\n```\n" if shown else "") + text[end:]
+        text = (
+            text[:start]
+            + (f"```text{block.output_info}\n{shown}\n```\n" if shown else "")
+            + text[end:]
+        )
     return text

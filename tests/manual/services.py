@@ -9,7 +9,21 @@ from pathlib import Path
 
 import requests
 
-from harness import TIMEOUT, Broker, Cluster, Model, Postgres, Redis, Server, Web, at_scope_exit, free_port, program_folder, spawn, until
+from harness import (
+    TIMEOUT,
+    Broker,
+    Cluster,
+    Model,
+    Postgres,
+    Redis,
+    Server,
+    Web,
+    at_scope_exit,
+    free_port,
+    program_folder,
+    spawn,
+    until,
+)
 from harness.brokers import Mosquitto, Nats
 from harness.mongodb import MongoDb
 
@@ -28,7 +42,10 @@ ADDRESS = re.compile(
 def addresses(code: str) -> set[str]:
     """The hosts and ports that a block names."""
     # `rsa:3072` is a key size.
-    return {":".join(filter(None, groups)) for groups in ADDRESS.findall(PAGE_ORIGIN.sub("", code))} - {"rsa:3072"}
+    return {
+        ":".join(filter(None, groups))
+        for groups in ADDRESS.findall(PAGE_ORIGIN.sub("", code))
+    } - {"rsa:3072"}
 
 
 class Services:
@@ -42,19 +59,33 @@ class Services:
             "127.0.0.1:4567": lambda: server.http.removeprefix("http://"),
             "localhost:4567": lambda: server.http.removeprefix("http://"),
             "broker:9092": lambda: f"127.0.0.1:{self.broker.port}",
-            "hostname = 'db.example.com', port = '5432'": lambda: f"hostname = '127.0.0.1', port = '{self.postgres.port}'",
-            "host = 'bi.example.com', port = '5432'": lambda: f"host = '127.0.0.1', port = '{self.postgres.port}'",
+            "hostname = 'db.example.com', port = '5432'": lambda: (
+                f"hostname = '127.0.0.1', port = '{self.postgres.port}'"
+            ),
+            "host = 'bi.example.com', port = '5432'": lambda: (
+                f"host = '127.0.0.1', port = '{self.postgres.port}'"
+            ),
             "redis://cache.example.com:6379/0": lambda: Redis().url,
-            "mongodb://db.example.com:27017": lambda: f"mongodb://{self.mongodb.address}",
-            "nats://nats.example.com:4222": lambda: self.nats.url.replace("//", "//ann:first@"),
-            "mqtt://mqtt.example.com:1883": lambda: Mosquitto("allow_anonymous true").url,
+            "mongodb://db.example.com:27017": lambda: (
+                f"mongodb://{self.mongodb.address}"
+            ),
+            "nats://nats.example.com:4222": lambda: self.nats.url.replace(
+                "//", "//ann:first@"
+            ),
+            "mqtt://mqtt.example.com:1883": lambda: (
+                Mosquitto("allow_anonymous true").url
+            ),
             "https://example.com/alerts": lambda: Web(lambda *_: (200, {})).url,
             "http://127.0.0.1:8080/v1": lambda: Model(dimensions=384).url,
             S3_URL: lambda: f"{S3_URL}&endpoint={self.s3_endpoint}",
             "/tmp/demo": lambda: str(self.folder / "demo"),
         }
-        examples = re.compile("(?:" + "|".join(map(re.escape, replacements)) + r")(?!\w)")
-        local = {example: replacements[example]() for example in set(examples.findall(code))}
+        examples = re.compile(
+            "(?:" + "|".join(map(re.escape, replacements)) + r")(?!\w)"
+        )
+        local = {
+            example: replacements[example]() for example in set(examples.findall(code))
+        }
         # In one pass: a real port can start with the digits of an example port.
         code = examples.sub(lambda found: local[found[0]], code)
         foreign = addresses(code) - addresses(" ".join(local.values()))
@@ -62,11 +93,18 @@ class Services:
         return code
 
     def database_url(self, name: str) -> str:
-        return self.cluster.urls[0] if name == "cluster" else f"postgres://root@127.0.0.1:{self.postgres.port}/{name}"
+        return (
+            self.cluster.urls[0]
+            if name == "cluster"
+            else f"postgres://root@127.0.0.1:{self.postgres.port}/{name}"
+        )
 
     @cached_property
     def cluster(self) -> Cluster:
-        return Cluster(self.folder / "cluster", nodes=("meta-0", "compute-0", "compute-1", "frontend-0"))
+        return Cluster(
+            self.folder / "cluster",
+            nodes=("meta-0", "compute-0", "compute-1", "frontend-0"),
+        )
 
     @cached_property
     def broker(self) -> Broker:
@@ -89,25 +127,43 @@ class Services:
     @cached_property
     def postgres(self) -> Postgres:
         postgres = Postgres(fsync="off")
-        postgres.run("CREATE DATABASE shop", "CREATE DATABASE reporting", "CREATE USER cdc SUPERUSER", "CREATE USER writer SUPERUSER")
+        postgres.run(
+            "CREATE DATABASE shop",
+            "CREATE DATABASE reporting",
+            "CREATE USER cdc SUPERUSER",
+            "CREATE USER writer SUPERUSER",
+        )
         return postgres
 
     @cached_property
     def s3_endpoint(self) -> str:
-        """MinIO with the bucket and keys of the S3 guide. Unlike SeaweedFS, it needs no fixed ports."""
+        """MinIO with the bucket and keys of the S3 guide. Unlike SeaweedFS, it needs no
+        fixed ports.
+        """
         program = program_folder("TESTED_MINIO", "minio", "minio-server") / "minio"
         data = self.folder / "minio"
         (data / "my-bucket").mkdir(parents=True)
         address = f"127.0.0.1:{free_port()}"
-        variables = {"MINIO_ROOT_USER": "my-key-id", "MINIO_ROOT_PASSWORD": "my-secret-key", "MINIO_BROWSER": "off", "MINIO_UPDATE": "off"}
+        variables = {
+            "MINIO_ROOT_USER": "my-key-id",
+            "MINIO_ROOT_PASSWORD": "my-secret-key",
+            "MINIO_BROWSER": "off",
+            "MINIO_UPDATE": "off",
+        }
         command = [program, "server", "--quiet", "--address", address, data]
-        process = spawn(command, env=os.environ | variables | {"HOME": str(self.folder)}, stdout=subprocess.DEVNULL)
+        process = spawn(
+            command,
+            env=os.environ | variables | {"HOME": str(self.folder)},
+            stdout=subprocess.DEVNULL,
+        )
         at_scope_exit(process.wait)
         at_scope_exit(process.kill)
 
         def is_ready() -> bool:
             with contextlib.suppress(requests.ConnectionError):
-                return requests.get(f"http://{address}/minio/health/cluster", timeout=TIMEOUT).ok
+                return requests.get(
+                    f"http://{address}/minio/health/cluster", timeout=TIMEOUT
+                ).ok
             return False
 
         until(is_ready, True)

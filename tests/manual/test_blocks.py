@@ -25,7 +25,9 @@ def test_only_wildcards_and_spacing_may_differ(shown, accepted, rejected):
     assert not block.matches(rejected)
 
 
-@pytest.mark.parametrize("opening", ["```", "```console", "```text", "```sql pol", "```sh skip", "  ```sql"])
+@pytest.mark.parametrize(
+    "opening", ["```", "```console", "```text", "```sql pol", "```sh skip", "  ```sql"]
+)
 def test_a_block_cannot_be_left_out_silently(opening):
     with pytest.raises(AssertionError, match=r"fence|reason"):
         parse(f"{opening}\ntrue\n```\n")
@@ -34,10 +36,22 @@ def test_a_block_cannot_be_left_out_silently(opening):
 def test_blessing_adds_and_removes_outputs():
     page = f"{QUERY}\nText.\n\n{QUERY}```text\nold\n```\n"
     first, second = parse(page)
-    assert with_outputs(page, [(first, " 1 \n\n"), (second, "")]) == f"{QUERY}```text\n 1\n```\n\nText.\n\n{QUERY}"
+    assert (
+        with_outputs(page, [(first, " 1 \n\n"), (second, "")])
+        == f"{QUERY}```text\n 1\n```\n\nText.\n\n{QUERY}"
+    )
 
 
-@pytest.mark.parametrize("text", ["https://other.invalid/a", "'other.invalid:9092'", "hostname = 'other.invalid'", "s3://other/a", "127.0.0.1:45670"])
+@pytest.mark.parametrize(
+    "text",
+    [
+        "https://other.invalid/a",
+        "'other.invalid:9092'",
+        "hostname = 'other.invalid'",
+        "s3://other/a",
+        "127.0.0.1:45670",
+    ],
+)
 def test_an_address_without_a_test_server_is_rejected(text, tmp_path):
     with pytest.raises(AssertionError, match="no server for"):
         Services(tmp_path).localize(text, server=None)

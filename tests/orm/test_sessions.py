@@ -12,4 +12,9 @@ pytestmark = pytest.mark.nightly
 
 @pytest.mark.parametrize("orm", ["sqlalchemy", "django"])
 def test_session(server, orm):
-    run_program(sys.executable, Path(__file__).with_name(f"{orm}_library.py"), "127.0.0.1", server.port)
+    run_program(
+        sys.executable,
+        Path(__file__).with_name(f"{orm}_library.py"),
+        "127.0.0.1",
+        server.port,
+    )

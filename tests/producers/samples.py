@@ -1,4 +1,6 @@
-"""Every SQL type with its edge values: as INSERT takes them, and as the producers' own types hold them."""
+"""Every SQL type with its edge values: as INSERT takes them, and as the producers' own
+types hold them.
+"""
 
 import importlib
 import sys
@@ -25,9 +27,21 @@ def same(convert, *literals):
 
 
 TEXTS = ["", " a ", 'it\'s "é", 😀\\n', "line\nbreak\r\n\ttab", "NULL", "=1+1"]
-MOMENTS = ["2024-02-29 13:14:15.123456", "1969-12-31 23:59:59.999999", "0001-01-02 00:00:00", "9999-12-30 23:59:59.999999"]
+MOMENTS = [
+    "2024-02-29 13:14:15.123456",
+    "1969-12-31 23:59:59.999999",
+    "0001-01-02 00:00:00",
+    "9999-12-30 23:59:59.999999",
+]
 DOCUMENTS = ['{"a": [1, null, 12345678901234567890.10], "é": {}}', "[]"]
-POINT = {"type": "record", "name": "Point", "fields": [{"name": "x", "type": ["null", "int"]}, {"name": "y", "type": ["null", "string"]}]}
+POINT = {
+    "type": "record",
+    "name": "Point",
+    "fields": [
+        {"name": "x", "type": ["null", "int"]},
+        {"name": "y", "type": ["null", "string"]},
+    ],
+}
 
 SAMPLES = [
     Sample("c_bool", "BOOLEAN", pa.bool_(), "boolean", "optional bool", [("true", True), ("false", False)], ["t", " YES ", "off", "0"]),
@@ -82,15 +96,28 @@ def rows(values):
     """Row n has the nth of each sample's values, or NULL. The last row is all NULL."""
     columns = {sample.name: values(sample) for sample in SAMPLES}
     count = max(map(len, columns.values())) + 1
-    return [{"id": n} | {name: all[n] if n < len(all) else None for name, all in columns.items()} for n in range(count)]
+    return [
+        {"id": n}
+        | {name: all[n] if n < len(all) else None for name, all in columns.items()}
+        for n in range(count)
+    ]
 
 
-LITERALS = rows(lambda sample: [literal for literal, _ in sample.typed] + list(sample.literals))
+LITERALS = rows(
+    lambda sample: [literal for literal, _ in sample.typed] + list(sample.literals)
+)
 
 
 def typed(producer):
     """The literals, and the same rows as Python values, of the types that a producer has."""
-    return [rows(lambda sample, at=at: [pair[at] for pair in sample.typed] if getattr(sample, producer) else []) for at in (0, 1)]
+    return [
+        rows(
+            lambda sample, at=at: (
+                [pair[at] for pair in sample.typed] if getattr(sample, producer) else []
+            )
+        )
+        for at in (0, 1)
+    ]
 
 
 def inserted(server, table, literals):
@@ -99,7 +126,10 @@ def inserted(server, table, literals):
         server.run("CREATE TYPE mood AS ENUM ('low', 'high')")
     server.run(f"CREATE TABLE {table} ({COLUMNS})")
     for row in literals:
-        values = ["NULL" if value is None else "'" + str(value).replace("'", "''") + "'" for value in row.values()]
+        values = [
+            "NULL" if value is None else "'" + str(value).replace("'", "''") + "'"
+            for value in row.values()
+        ]
         server.run(f"INSERT INTO {table} VALUES ({', '.join(values)})")
     return server.rows(f"SELECT * FROM {table} ORDER BY id")
 
@@ -108,40 +138,80 @@ def arrow_table(values):
     def column(sample):
         cells = [row[sample.name] for row in values]
         if isinstance(sample.arrow, pa.BaseExtensionType):
-            return pa.array([cell.bytes if isinstance(cell, UUID) else cell for cell in cells], sample.arrow.storage_type).cast(sample.arrow)
+            return pa.array(
+                [cell.bytes if isinstance(cell, UUID) else cell for cell in cells],
+                sample.arrow.storage_type,
+            ).cast(sample.arrow)
         return pa.array(cells, sample.arrow)
 
-    return pa.table({"id": [row["id"] for row in values]} | {sample.name: column(sample) for sample in SAMPLES})
+    return pa.table(
+        {"id": [row["id"] for row in values]}
+        | {sample.name: column(sample) for sample in SAMPLES}
+    )
 
 
 def avro_schema(type_of):
-    fields = [{"name": sample.name, "type": ["null", type_of(sample) or "string"]} for sample in SAMPLES]
-    return {"type": "record", "name": "Row", "fields": [{"name": "id", "type": "int"}, *fields]}
+    fields = [
+        {"name": sample.name, "type": ["null", type_of(sample) or "string"]}
+        for sample in SAMPLES
+    ]
+    return {
+        "type": "record",
+        "name": "Row",
+        "fields": [{"name": "id", "type": "int"}, *fields],
+    }
 
 
 def compile_proto(folder, **files):
     """The Python module of the last of some `.proto` files."""
     for name, text in files.items():
         (folder / f"{name}.proto").write_text('syntax = "proto3";\n' + text)
-    roots = [folder, Path(grpc_tools.protoc.__file__).parent / "_proto", Path(date_pb2.__file__).parents[2]]
-    assert grpc_tools.protoc.main(["", *(f"-I{root}" for root in roots), f"--python_out={folder}", *(f"{name}.proto" for name in files)]) == 0
+    roots = [
+        folder,
+        Path(grpc_tools.protoc.__file__).parent / "_proto",
+        Path(date_pb2.__file__).parents[2],
+    ]
+    assert (
+        grpc_tools.protoc.main(
+            [
+                "",
+                *(f"-I{root}" for root in roots),
+                f"--python_out={folder}",
+                *(f"{name}.proto" for name in files),
+            ]
+        )
+        == 0
+    )
     sys.path.insert(0, str(folder))
     return importlib.import_module(f"{name}_pb2")
 
 
 def proto_module(folder, name, type_of):
     imports = ["protobuf/timestamp", "protobuf/duration", "type/date", "type/timeofday"]
-    fields = "".join(f"{type_of(sample)} {sample.name} = {n + 2};" for n, sample in enumerate(SAMPLES) if type_of(sample))
-    text = f"package {name};" + "".join(f'import "google/{file}.proto";' for file in imports)
+    fields = "".join(
+        f"{type_of(sample)} {sample.name} = {n + 2};"
+        for n, sample in enumerate(SAMPLES)
+        if type_of(sample)
+    )
+    text = f"package {name};" + "".join(
+        f'import "google/{file}.proto";' for file in imports
+    )
     text += "enum Mood { low = 0; high = 1; } message Point { optional int32 x = 1; optional string y = 2; }"
-    return compile_proto(folder, **{name: text + f"message Row {{ int32 id = 1; {fields} }}"})
+    return compile_proto(
+        folder, **{name: text + f"message Row {{ int32 id = 1; {fields} }}"}
+    )
 
 
 def proto_value(value):
     if type(value) is date:
         return {"year": value.year, "month": value.month, "day": value.day}
     if isinstance(value, time):
-        return {"hours": value.hour, "minutes": value.minute, "seconds": value.second, "nanos": value.microsecond * 1000}
+        return {
+            "hours": value.hour,
+            "minutes": value.minute,
+            "seconds": value.second,
+            "nanos": value.microsecond * 1000,
+        }
     if isinstance(value, Decimal):
         return format(value, "f")
     return str(value) if isinstance(value, UUID) else value

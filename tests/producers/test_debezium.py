@@ -8,7 +8,15 @@ from pathlib import Path
 import pytest
 from confluent_kafka import Producer
 
-from harness import Postgres, at_scope_exit, debezium_classpath, require, spawn, texts, until
+from harness import (
+    Postgres,
+    at_scope_exit,
+    debezium_classpath,
+    require,
+    spawn,
+    texts,
+    until,
+)
 
 pytestmark = pytest.mark.nightly
 
@@ -40,14 +48,27 @@ def capture(postgres, broker, registry, folder):
         "database.hostname": "127.0.0.1", "database.port": postgres.info.port, "database.user": "root", "database.password": "unused",
         "database.dbname": "postgres", "skipped.operations": "none", "poll.interval.ms": 50, "bootstrap.servers": f"127.0.0.1:{broker.port}",
     }  # fmt: skip
-    (folder / "properties").write_text("".join(f"{name}={value}\n" for name, value in properties.items()))
+    (folder / "properties").write_text(
+        "".join(f"{name}={value}\n" for name, value in properties.items())
+    )
     require("javac")
-    command = ["java", "-cp", debezium_classpath(), Path(__file__).with_name("Capture.java"), folder / "properties", registry.url]
+    command = [
+        "java",
+        "-cp",
+        debezium_classpath(),
+        Path(__file__).with_name("Capture.java"),
+        folder / "properties",
+        registry.url,
+    ]
 
     def forward(lines):
         producer = Producer(broker.config)
-        for _, topic, *parts in (line.split() for line in lines if line.startswith("record ")):
-            key, value = (None if part == "-" else base64.b64decode(part) for part in parts)
+        for _, topic, *parts in (
+            line.split() for line in lines if line.startswith("record ")
+        ):
+            key, value = (
+                None if part == "-" else base64.b64decode(part) for part in parts
+            )
             producer.produce(topic, key=key, value=value)
             producer.flush()
 
@@ -60,9 +81,15 @@ def capture(postgres, broker, registry, folder):
 
 
 @pytest.mark.parametrize(("identity", "partitions"), [("DEFAULT", 1), ("FULL", 3)])
-def test_our_table_equals_the_sources(server, broker, registry, postgres, capture, identity, partitions):
-    postgres.execute(f"CREATE TABLE things ({COLUMNS}); ALTER TABLE things REPLICA IDENTITY {identity}; INSERT INTO things VALUES {ROWS}")
-    postgres.execute(f"{INFINITE.format(3, 'infinity')}; {INFINITE.format(4, '-infinity')}; {LARGE.format(5)}")
+def test_our_table_equals_the_sources(
+    server, broker, registry, postgres, capture, identity, partitions
+):
+    postgres.execute(
+        f"CREATE TABLE things ({COLUMNS}); ALTER TABLE things REPLICA IDENTITY {identity}; INSERT INTO things VALUES {ROWS}"
+    )
+    postgres.execute(
+        f"{INFINITE.format(3, 'infinity')}; {INFINITE.format(4, '-infinity')}; {LARGE.format(5)}"
+    )
     tables = {"plain": "JSON", "schemas": "JSON", "avro": f"AVRO ({registry.option})"}
     for name, encode in tables.items():
         connector = f"WITH ({broker.options(broker.topic(partitions, name))}) FORMAT DEBEZIUM ENCODE {encode}"
@@ -73,16 +100,41 @@ def test_our_table_equals_the_sources(server, broker, registry, postgres, captur
 
     # Debezium sends an interval as microseconds, and CHAR as padded text.
     shown = {"wait": "extract(epoch FROM wait)::float8", "c": "rtrim(c)"}
-    names = [row[0] for row in texts(postgres, "SELECT quote_ident(attname) FROM pg_attribute WHERE attrelid = 'things'::regclass AND attnum > 0")]
+    names = [
+        row[0]
+        for row in texts(
+            postgres,
+            "SELECT quote_ident(attname) FROM pg_attribute WHERE attrelid = 'things'::regclass AND attnum > 0",
+        )
+    ]
     select = f"SELECT {', '.join(shown.get(name, name) for name in names)} FROM "
 
     def differences(table):
-        ours, theirs = ({row[0]: row for row in rows} for rows in (server.rows(select + table), texts(postgres, select + "things")))
-        cells = [(table, id, *cell) for id in ours.keys() & theirs.keys() for cell in zip(names, ours[id], theirs[id], strict=True)]
-        return [str(cell)[:200] for cell in cells if cell[3] != cell[4]] + [(table, id) for id in ours.keys() ^ theirs.keys()] + server.rows(server.errors(table))
+        ours, theirs = (
+            {row[0]: row for row in rows}
+            for rows in (
+                server.rows(select + table),
+                texts(postgres, select + "things"),
+            )
+        )
+        cells = [
+            (table, id, *cell)
+            for id in ours.keys() & theirs.keys()
+            for cell in zip(names, ours[id], theirs[id], strict=True)
+        ]
+        return (
+            [str(cell)[:200] for cell in cells if cell[3] != cell[4]]
+            + [(table, id) for id in ours.keys() ^ theirs.keys()]
+            + server.rows(server.errors(table))
+        )
 
     def compare():
-        until(lambda: [found for table in [*tables, "inferred"] for found in differences(table)], [])
+        until(
+            lambda: [
+                found for table in [*tables, "inferred"] for found in differences(table)
+            ],
+            [],
+        )
 
     compare()
     until(lambda: texts(postgres, "SELECT active FROM pg_replication_slots"), [("t",)])
@@ -91,7 +143,9 @@ def test_our_table_equals_the_sources(server, broker, registry, postgres, captur
         f"{LARGE.format(6)}; UPDATE things SET s = 2 WHERE id = 6; UPDATE things SET note = 'short' WHERE id = 5",
         "UPDATE things SET id = id + 10 WHERE id < 5",
         f"DELETE FROM things WHERE id IN (5, 13); INSERT INTO things VALUES {ROWS}; INSERT INTO things (id) VALUES (5)",
-        "UPDATE things SET id = 16 WHERE id = 6" if identity == "FULL" else "TRUNCATE things; INSERT INTO things (id) VALUES (7)",
+        "UPDATE things SET id = 16 WHERE id = 6"
+        if identity == "FULL"
+        else "TRUNCATE things; INSERT INTO things (id) VALUES (7)",
     ]
     for step in steps:
         postgres.execute(step)

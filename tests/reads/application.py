@@ -1,4 +1,6 @@
-"""The schema and the queries of a small application, for tests and benchmarks. In a query, `:n` is a user's number and `:m` a minute."""
+"""The schema and the queries of a small application, for tests and benchmarks. In a
+query, `:n` is a user's number and `:m` a minute.
+"""
 
 TABLES = """
 CREATE TABLE plans (id int PRIMARY KEY, name text, price numeric(8, 2));

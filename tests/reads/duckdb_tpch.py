@@ -1,4 +1,6 @@
-"""Prints DuckDB's median CPU milliseconds for each TPC-H query, as JSON. Usage: duckdb_tpch.py FOLDER_OF_CSV_FILES RUNS."""
+"""Prints DuckDB's median CPU milliseconds for each TPC-H query, as JSON. Usage:
+duckdb_tpch.py FOLDER_OF_CSV_FILES RUNS.
+"""
 
 import json
 import statistics
@@ -23,8 +25,15 @@ def main(folder, runs):
     for file in folder.glob("*.csv"):
         database.execute(f"COPY {file.stem} FROM '{file}' (HEADER)")
     database.execute("CHECKPOINT")
-    costs = {file.stem: [cpu_milliseconds(database, file.read_text()) for _ in range(runs)] for file in TPCH.glob("q*.sql")}
-    print(json.dumps({name: statistics.median(samples) for name, samples in costs.items()}))
+    costs = {
+        file.stem: [cpu_milliseconds(database, file.read_text()) for _ in range(runs)]
+        for file in TPCH.glob("q*.sql")
+    }
+    print(
+        json.dumps(
+            {name: statistics.median(samples) for name, samples in costs.items()}
+        )
+    )
 
 
 if __name__ == "__main__":

@@ -1,7 +1,9 @@
-"""The schema and the queries of a forum. In a query, `:n` is a user's or a story's number, and `:m` picks a tag or a period.
+"""The schema and the queries of a forum. In a query, `:n` is a user's or a story's
+number, and `:m` picks a tag or a period.
 
-The indexes and the shapes of the queries follow several versions of Lobsters (https://github.com/lobsters/lobsters), a link aggregator.
-The SQL is written anew with fewer columns, and the data is synthetic.
+The indexes and the shapes of the queries follow several versions of Lobsters
+(https://github.com/lobsters/lobsters), a link aggregator. The SQL is written anew with
+fewer columns, and the data is synthetic.
 """
 
 TABLES = """
@@ -76,7 +78,9 @@ CREATE INDEX ON visits (story);
 CREATE INDEX ON messages (recipient)
 """
 LISTED = "s.merged_into IS NULL AND (s.deleted = false OR s.author = :n)"
-NOT_HIDDEN = "NOT EXISTS (SELECT 1 FROM hidden h WHERE h.story = s.id AND h.reader = :n)"
+NOT_HIDDEN = (
+    "NOT EXISTS (SELECT 1 FROM hidden h WHERE h.story = s.id AND h.reader = :n)"
+)
 PAGE_OF_STORIES = ", ".join(f":n + {offset}" for offset in range(25))
 THREADS = ", ".join(f":n + {offset * 37}" for offset in range(20))
 QUERIES = {

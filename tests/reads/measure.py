@@ -1,4 +1,6 @@
-"""Small queries beside PostgreSQL, for `docs/benchmarks.md`. Usage: tests/run.py --binary PATH --module reads.measure WORKLOAD."""
+"""Small queries beside PostgreSQL, for `docs/benchmarks.md`. Usage: tests/run.py
+--binary PATH --module reads.measure WORKLOAD.
+"""
 
 import itertools
 import re
@@ -19,7 +21,13 @@ USERS = 10_000
 
 
 def reported(pattern, command, script=None):
-    report = subprocess.run(list(map(str, command)), input=script, capture_output=True, text=True, check=True).stdout
+    report = subprocess.run(
+        list(map(str, command)),
+        input=script,
+        capture_output=True,
+        text=True,
+        check=True,
+    ).stdout
     return float(re.search(pattern, report)[1])
 
 
@@ -43,10 +51,20 @@ def loaded(workload):
 
 def pgbench(postgres, query, options, side):
     script = f"\\set n random(0, {USERS - 1})\n\\set m random(0, {USERS * 100 // 60 - 5})\n{query};\n"
-    return reported(r"tps = ([\d.]+)", [postgres.programs / "pgbench", "-n", *options, "-f-", side.url], script)
+    return reported(
+        r"tps = ([\d.]+)",
+        [postgres.programs / "pgbench", "-n", *options, "-f-", side.url],
+        script,
+    )
 
 
-def shapes(workloads=tuple(WORKLOADS), modes=("prepared", "simple"), clients=(1, 8), first=20, runs=3):
+def shapes(
+    workloads=tuple(WORKLOADS),
+    modes=("prepared", "simple"),
+    clients=(1, 8),
+    first=20,
+    runs=3,
+):
     """pgbench runs each of a workload's first queries for a second at a time."""
     settings = [(mode, count) for mode in modes for count in clients]
     for workload in map(WORKLOADS.get, workloads):
@@ -54,7 +72,22 @@ def shapes(workloads=tuple(WORKLOADS), modes=("prepared", "simple"), clients=(1,
             sides = loaded(workload)
             print_header("Query", *(f"{mode}, {count}" for mode, count in settings))
             for name, query in list(workload.QUERIES.items())[:first]:
-                print_row(name, *(compared(partial(pgbench, sides[1], query, ["-T1", "-M", mode, "-c", count]), sides, runs) for mode, count in settings))
+                print_row(
+                    name,
+                    *(
+                        compared(
+                            partial(
+                                pgbench,
+                                sides[1],
+                                query,
+                                ["-T1", "-M", mode, "-c", count],
+                            ),
+                            sides,
+                            runs,
+                        )
+                        for mode, count in settings
+                    ),
+                )
 
 
 def repeat(server, statements, stop, rest):
@@ -67,18 +100,38 @@ def repeat(server, statements, stop, rest):
 
 
 def latency(seconds=3):
-    """The p99 of one client in microseconds: idle, and beside other work. The events go to the table that is read, its index and its view."""
+    """The p99 of one client in microseconds: idle, and beside other work. The events go
+    to the table that is read, its index and its view.
+    """
     server, postgres = loaded(application)
     queries = dict(list(application.QUERIES.items())[:5])
 
     def p99(query):
         folder = new_folder()
-        pgbench(postgres, query, [f"-T{seconds}", "-Mprepared", "-l", f"--log-prefix={folder}/log"], server)
-        return statistics.quantiles([int(line.split()[2]) for line in next(folder.iterdir()).read_text().splitlines()], n=100)[-1]
+        pgbench(
+            postgres,
+            query,
+            [f"-T{seconds}", "-Mprepared", "-l", f"--log-prefix={folder}/log"],
+            server,
+        )
+        return statistics.quantiles(
+            [
+                int(line.split()[2])
+                for line in next(folder.iterdir()).read_text().splitlines()
+            ],
+            n=100,
+        )[-1]
 
     ingest = "INSERT INTO events SELECT 'new' || n, now(), 'k1', n FROM generate_series(1, 1000) n"
     scan = "SELECT amount, count(DISTINCT user_id) FROM events GROUP BY 1"
-    loads = {"ingest, half of the time": ([ingest], 1), "scans": ([scan], 0), "backfills": ([f"CREATE MATERIALIZED VIEW v AS {scan}", "DROP MATERIALIZED VIEW v"], 0)}
+    loads = {
+        "ingest, half of the time": ([ingest], 1),
+        "scans": ([scan], 0),
+        "backfills": (
+            [f"CREATE MATERIALIZED VIEW v AS {scan}", "DROP MATERIALIZED VIEW v"],
+            0,
+        ),
+    }
     print_header("Load", *queries)
     idle = [[p99(query) for _ in range(2)][-1] for query in queries.values()]
     print_row("none", *(f"{own:,.0f}" for own in idle))
@@ -87,28 +140,57 @@ def latency(seconds=3):
         with ThreadPoolExecutor() as pool:
             load = pool.submit(repeat, server, itertools.cycle(statements), stop, rest)
             try:
-                print_row(name, *(f"{busy:,.0f} ({busy / own:.1f})" for busy, own in zip(map(p99, queries.values()), idle, strict=True)))
+                print_row(
+                    name,
+                    *(
+                        f"{busy:,.0f} ({busy / own:.1f})"
+                        for busy, own in zip(
+                            map(p99, queries.values()), idle, strict=True
+                        )
+                    ),
+                )
             finally:
                 stop.set()
             load.result()
 
 
 def rest(clients=(1, 8), runs=3):
-    """Requests per second from `wrk`, which must be installed, and their ratio to prepared statements on the wire."""
+    """Requests per second from `wrk`, which must be installed, and their ratio to
+    prepared statements on the wire.
+    """
     server, postgres = loaded(application)
-    paths = {"one text key": "users/rows?id=u", "latest 20 events": "events/rows?columns=at,kind,amount&order=-at&limit=20&user_id=u"}
+    paths = {
+        "one text key": "users/rows?id=u",
+        "latest 20 events": "events/rows?columns=at,kind,amount&order=-at&limit=20&user_id=u",
+    }
     script = new_folder() / "requests.lua"
 
     def rate(name, count, protocol):
         if protocol == "wire":
-            return pgbench(postgres, application.QUERIES[name], ["-T1", "-Mprepared", "-c", count], server)
-        script.write_text(f"request = function() return wrk.format(nil, '/v1/tables/{paths[name]}' .. math.random(0, {USERS - 1})) end")
+            return pgbench(
+                postgres,
+                application.QUERIES[name],
+                ["-T1", "-Mprepared", "-c", count],
+                server,
+            )
+        script.write_text(
+            f"request = function() return wrk.format(nil, '/v1/tables/{paths[name]}' .. math.random(0, {USERS - 1})) end"
+        )
         # A line about errors would come between these two.
-        return reported(r"read\nRequests/sec: +([\d.]+)", ["wrk", "-t1", "-d1", "-c", count, "-s", script, server.http])
+        return reported(
+            r"read\nRequests/sec: +([\d.]+)",
+            ["wrk", "-t1", "-d1", "-c", count, "-s", script, server.http],
+        )
 
     print_header("Query", *(f"{count} clients" for count in clients))
     for name in paths:
-        print_row(name, *(compared(partial(rate, name, count), ("REST", "wire"), runs) for count in clients))
+        print_row(
+            name,
+            *(
+                compared(partial(rate, name, count), ("REST", "wire"), runs)
+                for count in clients
+            ),
+        )
 
 
 def sysbench(clients=(1, 8), rows=1_000_000, runs=3):
@@ -117,12 +199,28 @@ def sysbench(clients=(1, 8), rows=1_000_000, runs=3):
 
     def command(side, *arguments):
         info = side.connection.info
-        address = {"host": info.host, "port": info.port, "user": info.user, "password": info.password, "db": info.dbname}
+        address = {
+            "host": info.host,
+            "port": info.port,
+            "user": info.user,
+            "password": info.password,
+            "db": info.dbname,
+        }
         options = [f"--pgsql-{name}={value}" for name, value in address.items()]
-        return ["sysbench", "oltp_read_only", "--db-driver=pgsql", f"--table-size={rows}", *options, *arguments]
+        return [
+            "sysbench",
+            "oltp_read_only",
+            "--db-driver=pgsql",
+            f"--table-size={rows}",
+            *options,
+            *arguments,
+        ]
 
     def rate(count, side):
-        return reported(r"transactions: +\d+ +\(([\d.]+)", command(side, f"--threads={count}", "--time=4", "run"))
+        return reported(
+            r"transactions: +\d+ +\(([\d.]+)",
+            command(side, f"--threads={count}", "--time=4", "run"),
+        )
 
     for side in sides:
         subprocess.run(command(side, "prepare"), check=True, capture_output=True)

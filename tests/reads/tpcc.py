@@ -1,7 +1,9 @@
-"""The read-only transactions of TPC-C, with the tables that they read. In a query, `:n` picks a customer and `:m` a district.
+"""The read-only transactions of TPC-C, with the tables that they read. In a query, `:n`
+picks a customer and `:m` a district.
 
-There are three warehouses, which have their full size at 10,000 users. The data is regular, so that arithmetic gives what a client would
-carry between statements: customer c placed order 3001 - c, and three consecutive customers share a last name.
+There are three warehouses, which have their full size at 10,000 users. The data is
+regular, so that arithmetic gives what a client would carry between statements: customer
+c placed order 3001 - c, and three consecutive customers share a last name.
 """
 
 TABLES = """

@@ -20,9 +20,21 @@ def overloaded(server):
     server.run("SELECT pg_advisory_lock(1)")
     with contextlib.ExitStack() as stack:
         for _ in range(REQUEST_SLOTS):
-            connection = stack.enter_context(contextlib.closing(http.client.HTTPConnection(server.http.removeprefix("http://"))))
-            connection.request("POST", "/v1/sql", "SELECT pg_advisory_xact_lock(1)", {"content-type": "text/plain"})
-        server.expect("SELECT count(*) FROM pg_stat_activity WHERE query = 'SELECT pg_advisory_xact_lock(1)'", [(str(REQUEST_SLOTS),)])
+            connection = stack.enter_context(
+                contextlib.closing(
+                    http.client.HTTPConnection(server.http.removeprefix("http://"))
+                )
+            )
+            connection.request(
+                "POST",
+                "/v1/sql",
+                "SELECT pg_advisory_xact_lock(1)",
+                {"content-type": "text/plain"},
+            )
+        server.expect(
+            "SELECT count(*) FROM pg_stat_activity WHERE query = 'SELECT pg_advisory_xact_lock(1)'",
+            [(str(REQUEST_SLOTS),)],
+        )
         yield
     server.run("SELECT pg_advisory_unlock(1)")
 
@@ -39,7 +51,12 @@ def events(response):
 
 def test_an_event_source_gets_a_stream_that_it_can_resume(server):
     def follow(headers, table="t"):
-        return requests.get(f"{server.http}/v1/tables/{table}/changes?from=now", headers={"accept": "text/event-stream"} | headers, stream=True, timeout=TIMEOUT)
+        return requests.get(
+            f"{server.http}/v1/tables/{table}/changes?from=now",
+            headers={"accept": "text/event-stream"} | headers,
+            stream=True,
+            timeout=TIMEOUT,
+        )
 
     server.run("CREATE TABLE t (n int PRIMARY KEY)")
     with follow({}) as feed:
@@ -47,11 +64,20 @@ def test_an_event_source_gets_a_stream_that_it_can_resume(server):
     server.run("INSERT INTO t VALUES (1)")
     resuming, browser = {"last-event-id": position}, {"cache-control": "no-cache"}
     with overloaded(server), ThreadPoolExecutor() as pool:
-        resumed, new, plain, other_type = pool.map(follow, [resuming, browser, {}, resuming | {"accept": "*/*"}])
+        resumed, new, plain, other_type = pool.map(
+            follow, [resuming, browser, {}, resuming | {"accept": "*/*"}]
+        )
     assert (plain.status_code, other_type.status_code) == (503, 503)
     for response, expected in [(resumed, position), (new, None)]:
-        assert (response.status_code, response.headers["content-type"]) == (200, "text/event-stream")
-        assert [(at, data["event"], data["error"]["code"]) for at, data in events(response)] == [(expected, "end", "53300")]
+        assert (response.status_code, response.headers["content-type"]) == (
+            200,
+            "text/event-stream",
+        )
+        assert [
+            (at, data["event"], data["error"]["code"]) for at, data in events(response)
+        ] == [(expected, "end", "53300")]
     with follow(resuming) as feed:
-        assert next(data["changes"] for _, data in events(feed) if data["event"] != "progress") == [{"op": "insert", "row": {"n": 1}}]
+        assert next(
+            data["changes"] for _, data in events(feed) if data["event"] != "progress"
+        ) == [{"op": "insert", "row": {"n": 1}}]
     assert follow(resuming, "missing").status_code == 404

@@ -1,4 +1,6 @@
-"""Schemathesis on `/openapi.json`: no response is a 5xx, or differs from its description. `SECONDS_TO_RUN` limits the time."""
+"""Schemathesis on `/openapi.json`: no response is a 5xx, or differs from its
+description. `SECONDS_TO_RUN` limits the time.
+"""
 
 import os
 
@@ -25,10 +27,28 @@ def test_responses_match_the_description(server, folder, name):
         "CREATE MATERIALIZED VIEW v AS SELECT name, count(*) AS n FROM t GROUP BY name",
     )
     (folder / "schemathesis.toml").write_text(CONFIG.format(name=name))
-    command = [python_environment("schemathesis") / "bin/schemathesis", "run", f"{server.http}/openapi.json"]
+    command = [
+        python_environment("schemathesis") / "bin/schemathesis",
+        "run",
+        f"{server.http}/openapi.json",
+    ]
     # Change feeds do not end.
-    command += ["--exclude-path-regex", "changes", "--phases", "examples,coverage,fuzzing", *CHECKS, "--continue-on-failure"]
-    command += ["--max-examples", 60, "--max-time", os.environ.get("SECONDS_TO_RUN", "45"), "--request-timeout", 15]
+    command += [
+        "--exclude-path-regex",
+        "changes",
+        "--phases",
+        "examples,coverage,fuzzing",
+        *CHECKS,
+        "--continue-on-failure",
+    ]
+    command += [
+        "--max-examples",
+        60,
+        "--max-time",
+        os.environ.get("SECONDS_TO_RUN", "45"),
+        "--request-timeout",
+        15,
+    ]
     # The second run removes or renames the relation that the first one needs.
     for methods in ("GET|POST|PUT", "DELETE|PATCH"):
         run_program(*command, "--include-method-regex", methods, cwd=folder)

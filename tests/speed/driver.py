@@ -17,7 +17,9 @@ def print_row(*cells):
 
 
 def print_header(*columns):
-    print(f"\n| {' | '.join(columns)} |\n|---|{'--:|' * (len(columns) - 1)}", flush=True)
+    print(
+        f"\n| {' | '.join(columns)} |\n|---|{'--:|' * (len(columns) - 1)}", flush=True
+    )
 
 
 def new_folder():
@@ -33,7 +35,12 @@ def seconds_of(server, statement):
 
 
 def monthly_dollars(counts, hours):
-    return sum(DOLLARS_PER_MILLION[kind] * count for kind, count in counts.items()) / 1e6 / hours * HOURS_PER_MONTH
+    return (
+        sum(DOLLARS_PER_MILLION[kind] * count for kind, count in counts.items())
+        / 1e6
+        / hours
+        * HOURS_PER_MONTH
+    )
 
 
 def main(description, *functions):

@@ -1,4 +1,6 @@
-"""CPU time of two builds. Usage: tests/run.py --binary target/release/eddyline --module speed.profiles WORKLOAD."""
+"""CPU time of two builds. Usage: tests/run.py --binary target/release/eddyline --module
+speed.profiles WORKLOAD.
+"""
 
 import json
 import os
@@ -21,14 +23,31 @@ MORE_NEXMARK = ("q3", "q5", "q7", "q8", "q15", "q19", "q22")
 STATEMENTS = {
     "SELECT by key": ("SELECT v FROM big WHERE id = 7", 2000),
     "one-row INSERT": ("INSERT INTO t0 VALUES (1, 1)", 400),
-    "planning a join": ("EXPLAIN SELECT a.k, sum(b.v) FROM big a JOIN big b ON a.v = b.id GROUP BY 1", 150),
-    "join and aggregate of 500,000 rows": ("SELECT a.k, sum(b.v), count(DISTINCT a.v) FROM big a JOIN big b ON a.v = b.id GROUP BY 1", 4),
+    "planning a join": (
+        "EXPLAIN SELECT a.k, sum(b.v) FROM big a JOIN big b ON a.v = b.id GROUP BY 1",
+        150,
+    ),
+    "join and aggregate of 500,000 rows": (
+        "SELECT a.k, sum(b.v), count(DISTINCT a.v) FROM big a JOIN big b ON a.v = b.id GROUP BY 1",
+        4,
+    ),
 }
 
 
 def nexmark_cpu(query, binary):
-    command = [binary, "bench", "nexmark", "--queries", query, "--events", "1000000", "--json"]
-    return json.loads(subprocess.run(command, capture_output=True, text=True, check=True).stdout)["cpu_seconds"]
+    command = [
+        binary,
+        "bench",
+        "nexmark",
+        "--queries",
+        query,
+        "--events",
+        "1000000",
+        "--json",
+    ]
+    return json.loads(
+        subprocess.run(command, capture_output=True, text=True, check=True).stdout
+    )["cpu_seconds"]
 
 
 def statement_cpu(statement, count, server):
@@ -42,7 +61,9 @@ def loaded_server(binary):
         server = Server(new_folder())
     assert binary.samefile(f"/proc/{server.process.pid}/exe")
     server.run(*pipeline(0), "CREATE TABLE big (id int PRIMARY KEY, k int, v int)")
-    server.run("INSERT INTO big SELECT n, n % 100, n * 31 % 500000 FROM generate_series(1, 500000) n")
+    server.run(
+        "INSERT INTO big SELECT n, n % 100, n * 31 % 500000 FROM generate_series(1, 500000) n"
+    )
     settle(server)
     return server
 
@@ -50,9 +71,16 @@ def loaded_server(binary):
 def print_ratios(name, measure, tested, baseline, pairs=PAIRS):
     ratios = []
     for pair in range(pairs):
-        cpu = {side: measure(side) for side in ((tested, baseline) if pair % 2 else (baseline, tested))}
+        cpu = {
+            side: measure(side)
+            for side in ((tested, baseline) if pair % 2 else (baseline, tested))
+        }
         ratios.append(cpu[tested] / cpu[baseline])
-    print_row(name, f"{statistics.median(ratios):.2f}", f"{min(ratios):.2f} to {max(ratios):.2f}")
+    print_row(
+        name,
+        f"{statistics.median(ratios):.2f}",
+        f"{min(ratios):.2f} to {max(ratios):.2f}",
+    )
     return statistics.median(ratios)
 
 
@@ -74,16 +102,32 @@ def compare():
 
 def previous(pairs=7):
     """The tested binary beside the release build that TESTED_PREVIOUS_PROGRAM names."""
-    binaries = Path(os.environ["TESTED_PROGRAM"]), Path(os.environ["TESTED_PREVIOUS_PROGRAM"])
+    binaries = (
+        Path(os.environ["TESTED_PROGRAM"]),
+        Path(os.environ["TESTED_PREVIOUS_PROGRAM"]),
+    )
     print_header("Workload", "CPU time, tested / previous", "Range")
     with server_scope():
         servers = [loaded_server(binary) for binary in binaries]
         for name, (statement, count) in STATEMENTS.items():
-            print_ratios(name, partial(statement_cpu, statement, count * (1 if count < 10 else 5)), *servers, pairs)
+            print_ratios(
+                name,
+                partial(statement_cpu, statement, count * (1 if count < 10 else 5)),
+                *servers,
+                pairs,
+            )
         for server in servers:
             analytics.load(server, 0.2)
-        print_ratios("TPC-H at scale 0.2", partial(statement_cpu, ";".join(analytics.QUERIES.values()), 1), *servers, pairs)
-    ratios = [print_ratios(f"Nexmark {query}", partial(nexmark_cpu, query), *binaries, pairs) for query in NEXMARK + MORE_NEXMARK]
+        print_ratios(
+            "TPC-H at scale 0.2",
+            partial(statement_cpu, ";".join(analytics.QUERIES.values()), 1),
+            *servers,
+            pairs,
+        )
+    ratios = [
+        print_ratios(f"Nexmark {query}", partial(nexmark_cpu, query), *binaries, pairs)
+        for query in NEXMARK + MORE_NEXMARK
+    ]
     print_row("Nexmark, geometric mean", f"{statistics.geometric_mean(ratios):.3f}", "")
 
 

@@ -1,4 +1,6 @@
-"""Input at its nesting limit fits the stack of every kind of thread that meets it, also in an unoptimised build."""
+"""Input at its nesting limit fits the stack of every kind of thread that meets it, also
+in an unoptimised build.
+"""
 
 import json
 
@@ -22,11 +24,17 @@ DEPTH = "CREATE FUNCTION depth(n INT) RETURNS INT LANGUAGE javascript AS $$ cons
 
 def test_queries_and_views_reach_the_limits(tmp_path):
     server = Server(tmp_path)
-    server.run(DEPTH, "CREATE TABLE t (id INT PRIMARY KEY, v TEXT)", "INSERT INTO t VALUES (1, '')")
+    server.run(
+        DEPTH,
+        "CREATE TABLE t (id INT PRIMARY KEY, v TEXT)",
+        "INSERT INTO t VALUES (1, '')",
+    )
     query = f"SELECT {', '.join(f'{condition} AS c{number}' for number, condition in enumerate(CONDITIONS))} FROM t"
     row = ("t",) * len(CONDITIONS)
     assert server.rows(query) == [row]
-    assert server.post("/v1/sql", json.dumps({"sql": query})).json()["results"][0]["rows"] == [[True] * len(CONDITIONS)]
+    assert server.post("/v1/sql", json.dumps({"sql": query})).json()["results"][0][
+        "rows"
+    ] == [[True] * len(CONDITIONS)]
     server.run(f"CREATE MATERIALIZED VIEW m AS {query}")
     server.restart()
     server.run("INSERT INTO t VALUES (2, '')")

@@ -22,16 +22,25 @@ def items(text):
 
 
 def test_expressions_print_as_in_postgres(postgres, server):
-    statements = ["CREATE TYPE mood AS ENUM ('ok', 'sad')", f"CREATE TABLE t ({COLUMNS})"]
+    statements = [
+        "CREATE TYPE mood AS ENUM ('ok', 'sad')",
+        f"CREATE TABLE t ({COLUMNS})",
+    ]
     for at, check in items(CHECKS):
         statements.append(f"ALTER TABLE t ADD CONSTRAINT k{at} CHECK ({check})")
-        statements.append(f"SELECT pg_get_constraintdef(oid), pg_get_constraintdef(oid, true) FROM pg_constraint WHERE conname = 'k{at}'")
+        statements.append(
+            f"SELECT pg_get_constraintdef(oid), pg_get_constraintdef(oid, true) FROM pg_constraint WHERE conname = 'k{at}'"
+        )
     for at, column in items(DEFAULTS):
         statements.append(f"ALTER TABLE t ADD d{at} {column}")
-        statements.append(f"SELECT column_default, generation_expression FROM information_schema.columns WHERE column_name = 'd{at}'")
+        statements.append(
+            f"SELECT column_default, generation_expression FROM information_schema.columns WHERE column_name = 'd{at}'"
+        )
     statements.append("SELECT adnum, pg_get_expr(adbin, adrelid) FROM pg_attrdef")
     statements.append("CREATE INDEX x ON t (lower(v), (n + 1)) WHERE v = 'open'")
-    statements.append("SELECT indexdef, pg_get_indexdef('x'::regclass) FROM pg_indexes WHERE indexname = 'x'")
+    statements.append(
+        "SELECT indexdef, pg_get_indexdef('x'::regclass) FROM pg_indexes WHERE indexname = 'x'"
+    )
     agree(postgres, server, statements)
 
 
@@ -65,7 +74,14 @@ def test_an_interval_keeps_its_fields(postgres, server):
 
 
 def test_char_is_padded_in_arrays_and_rows(postgres, server):
-    agree(postgres, server, ["CREATE TABLE t (c char(3), a char(3)[])", """INSERT INTO t VALUES ('a', '{a,"b  ",NULL}'), ('', '{}')"""])
+    agree(
+        postgres,
+        server,
+        [
+            "CREATE TABLE t (c char(3), a char(3)[])",
+            """INSERT INTO t VALUES ('a', '{a,"b  ",NULL}'), ('', '{}')""",
+        ],
+    )
     queries = [
         "SELECT a, a[1], a[2] || '|', a::text, to_json(a)::text, ARRAY[c], t::text FROM t",
         """SELECT 'b' = ANY (a), 'a  ' = ANY (a), c = ANY (a), a = '{"a  ",b,NULL}', a @> '{b}' FROM t""",
@@ -93,7 +109,19 @@ def test_values_that_print_differently(postgres, server):
         SELECT array_to_string(ARRAY[date '2020-02-01'], ','), ARRAY[date '2020-02-01']::text[]""",
     )
     assert server.refusal(r"""SELECT '["\u0000"]'::json ->> 0""")[0].startswith("22")
-    assert "1.50" in (plan := str(server.rows("EXPLAIN SELECT g::numeric / 3 > 1.50, 1.50, 'a' FROM generate_series(1, 2) g")))
-    assert not any(name in plan for name in ["Binary", "Decimal", "Utf8", "Int32"]), plan
-    answer = server.post("/v1/sql", '{"sql": "SELECT numeric \'NaN\'"}', accept="application/vnd.apache.arrow.stream")
+    assert "1.50" in (
+        plan := str(
+            server.rows(
+                "EXPLAIN SELECT g::numeric / 3 > 1.50, 1.50, 'a' FROM generate_series(1, 2) g"
+            )
+        )
+    )
+    assert not any(name in plan for name in ["Binary", "Decimal", "Utf8", "Int32"]), (
+        plan
+    )
+    answer = server.post(
+        "/v1/sql",
+        '{"sql": "SELECT numeric \'NaN\'"}',
+        accept="application/vnd.apache.arrow.stream",
+    )
     assert answer.json()["error"]["code"] == "22003"

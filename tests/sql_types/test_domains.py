@@ -60,17 +60,36 @@ def test_catalog_and_dump(postgres, server):
         SELECT conname FROM pg_constraint WHERE contypid IN ('code'::regtype, 'price'::regtype)""",
     )
     assert apply(server, {"a.sql": cli(server.url, "dump")}) == []
-    assert server.post("/v1/tables/t/rows", '[{"c": "b"}]').json()["error"]["code"] == "23514"
-    assert server.refusal("CREATE TABLE g (p price) WITH (connector = 'datagen')")[0] == "0A000"
+    assert (
+        server.post("/v1/tables/t/rows", '[{"c": "b"}]').json()["error"]["code"]
+        == "23514"
+    )
+    assert (
+        server.refusal("CREATE TABLE g (p price) WITH (connector = 'datagen')")[0]
+        == "0A000"
+    )
     assert server.refusal("ALTER DOMAIN price SET NOT NULL")[0] == "0A000"
 
 
 def test_a_failed_cast_in_a_view_is_an_error_record(server):
-    server.run("CREATE DOMAIN size int CHECK (VALUE > 0)", "CREATE TYPE box AS (side size)", "CREATE TABLE t (n int, b box)")
-    server.run("CREATE MATERIALIZED VIEW v AS SELECT n::size FROM t", "INSERT INTO t VALUES (1, '(1)'), (0, NULL)")
+    server.run(
+        "CREATE DOMAIN size int CHECK (VALUE > 0)",
+        "CREATE TYPE box AS (side size)",
+        "CREATE TABLE t (n int, b box)",
+    )
+    server.run(
+        "CREATE MATERIALIZED VIEW v AS SELECT n::size FROM t",
+        "INSERT INTO t VALUES (1, '(1)'), (0, NULL)",
+    )
     assert server.rows("SELECT * FROM v ORDER BY 1") == [("1",), (None,)]
-    server.expect("SELECT message FROM eddy_catalog.errors", [('value for domain size violates check constraint "size_check"',)])
-    assert [server.refusal(sql)[0] for sql in ["UPDATE t SET b = '(0)'", "SELECT ROW(0)::box"]] == ["23514"] * 2
+    server.expect(
+        "SELECT message FROM eddy_catalog.errors",
+        [('value for domain size violates check constraint "size_check"',)],
+    )
+    assert [
+        server.refusal(sql)[0]
+        for sql in ["UPDATE t SET b = '(0)'", "SELECT ROW(0)::box"]
+    ] == ["23514"] * 2
 
 
 def test_a_domain_depends_on_its_functions_and_sequence(postgres, server):
@@ -91,5 +110,7 @@ def test_a_domain_depends_on_its_functions_and_sequence(postgres, server):
 def test_a_plan_lists_a_kept_domain_once(server):
     script = "CREATE FUNCTION ok(int) RETURNS bool LANGUAGE sql IMMUTABLE AS 'SELECT $1 > 0'; CREATE DOMAIN d int CHECK (ok(VALUE));"
     apply(server, {"a.sql": script})
-    plan = server.post("/v1/apply", json.dumps({"files": {"a.sql": script.replace("> 0", "> 1")}})).json()["rows"]
+    plan = server.post(
+        "/v1/apply", json.dumps({"files": {"a.sql": script.replace("> 0", "> 1")}})
+    ).json()["rows"]
     assert [row["kind"] for row in plan] == ["function", "domain"]

@@ -29,25 +29,42 @@ def test_functions_and_views(postgres, server):
         postgres,
         server,
         queries,
-        ["UPDATE t SET j = '{ }' WHERE id = 2", "UPDATE t SET j = b, b = j WHERE id = 1 AND false", "INSERT INTO t VALUES (4, '{')"],
+        [
+            "UPDATE t SET j = '{ }' WHERE id = 2",
+            "UPDATE t SET j = b, b = j WHERE id = 1 AND false",
+            "INSERT INTO t VALUES (4, '{')",
+        ],
     )
 
 
 def test_operators_of_jsonb_still_take_json(server):
     server.run(*SETUP.splitlines(), """UPDATE t SET j['n'] = '1', b = j WHERE id = 2""")
     query = """SELECT j = '{"n":1.0}', j @> b, j ? 'n', j || '{"m": 2}', j - 'n', jsonb_typeof(j), coalesce(j, b), (j->'n')::int FROM t WHERE id = 2"""
-    assert server.rows(query) == [("t", "t", "t", '{"m": 2, "n": 1}', "{}", "object", '{"n": 1}', "1")]
-    assert server.rows("SELECT count(*) FROM unnest(ARRAY['[1]', '[ 1 ]']::json[]) j GROUP BY j ORDER BY j") == [("2",)]
+    assert server.rows(query) == [
+        ("t", "t", "t", '{"m": 2, "n": 1}', "{}", "object", '{"n": 1}', "1")
+    ]
+    assert server.rows(
+        "SELECT count(*) FROM unnest(ARRAY['[1]', '[ 1 ]']::json[]) j GROUP BY j ORDER BY j"
+    ) == [("2",)]
 
 
 def test_rest_takes_and_gives_documents(server):
     server.run("CREATE TABLE t (j json)")
     server.post("/v1/tables/t/rows", '[{"j": {"z":1,\n "a":2}}]').raise_for_status()
     server.expect("SELECT j FROM t", [('{"z":1,\n "a":2}',)])
-    assert '[{"z":1, "a":2}]' in server.post("/v1/sql", json.dumps({"sql": "SELECT j FROM t"})).text
+    assert (
+        '[{"z":1, "a":2}]'
+        in server.post("/v1/sql", json.dumps({"sql": "SELECT j FROM t"})).text
+    )
 
 
 def test_json_becomes_jsonb_under_a_view(server):
-    server.run("CREATE TABLE t (id int PRIMARY KEY, doc json)", "INSERT INTO t VALUES (1, '[1,2]')")
-    server.run("CREATE MATERIALIZED VIEW v AS SELECT id, doc FROM t", "ALTER TABLE t ALTER doc TYPE jsonb")
+    server.run(
+        "CREATE TABLE t (id int PRIMARY KEY, doc json)",
+        "INSERT INTO t VALUES (1, '[1,2]')",
+    )
+    server.run(
+        "CREATE MATERIALIZED VIEW v AS SELECT id, doc FROM t",
+        "ALTER TABLE t ALTER doc TYPE jsonb",
+    )
     assert server.rows("SELECT doc FROM v") == [("[1, 2]",)]

@@ -1,4 +1,6 @@
-"""`numeric` equals PostgreSQL digit for digit. `NUMERIC_EXPRESSIONS` is the number of random expressions, each over 100 rows."""
+"""`numeric` equals PostgreSQL digit for digit. `NUMERIC_EXPRESSIONS` is the number of
+random expressions, each over 100 rows.
+"""
 
 import os
 import random
@@ -25,9 +27,33 @@ COLUMNS = {
 TABLE = f"CREATE TABLE t (id int PRIMARY KEY, {', '.join(COLUMNS)})"
 FORMS = [
     *["({} + {})", "({} - {})", "({} * {})", "({} / nullif({}, 0))"] * 4,
-    *["({} % nullif({}, 0))", "div({}, nullif({}, 0))", "(- {})", "abs({})", "sign({})", "ceil({})", "floor({})", "trim_scale({})"],
-    *["round({})", "round({}, {n})", "trunc({}, {n})", "round({}, id % 50 - 5)", "({} * id)", "({} / id)", "({} + {n})", "gcd({}, {})"],
-    *["sqrt(abs({}))", "ln(nullif(abs({}), 0))", "log(nullif(abs({}), 0))", "log(abs({}) + 1.01, abs({}) + 0.001)", "exp({} % 60)"],
+    *[
+        "({} % nullif({}, 0))",
+        "div({}, nullif({}, 0))",
+        "(- {})",
+        "abs({})",
+        "sign({})",
+        "ceil({})",
+        "floor({})",
+        "trim_scale({})",
+    ],
+    *[
+        "round({})",
+        "round({}, {n})",
+        "trunc({}, {n})",
+        "round({}, id % 50 - 5)",
+        "({} * id)",
+        "({} / id)",
+        "({} + {n})",
+        "gcd({}, {})",
+    ],
+    *[
+        "sqrt(abs({}))",
+        "ln(nullif(abs({}), 0))",
+        "log(nullif(abs({}), 0))",
+        "log(abs({}) + 1.01, abs({}) + 0.001)",
+        "exp({} % 60)",
+    ],
     *[
         "(nullif({} % 1000, 0) ^ {n})",
         "power(abs({} % 1000) + 0.01, {} % 9)",
@@ -42,29 +68,50 @@ FORMS = [
         "CASE WHEN {} < {} THEN {} ELSE {} END",
         "CASE {} WHEN {} THEN 1.0 ELSE 0 END",
     ],
-    *["({} % 1e9)::numeric(14,4)", "({} % 1e30)::numeric(70,35)", "round({} % 1e30, 30)::float8::numeric", "({})::text::numeric"],
+    *[
+        "({} % 1e9)::numeric(14,4)",
+        "({} % 1e30)::numeric(70,35)",
+        "round({} % 1e30, 30)::float8::numeric",
+        "({})::text::numeric",
+    ],
 ]
 
 
 def number(rng, before, after):
     alphabet = rng.choice(["0123456789"] * 4 + ["09", "05", "0001"])
-    whole, fraction = ("".join(rng.choices(alphabet, k=rng.randint(0, most))) for most in (before, after))
+    whole, fraction = (
+        "".join(rng.choices(alphabet, k=rng.randint(0, most)))
+        for most in (before, after)
+    )
     return f"{rng.choice(['', '', '-'])}0{whole}.{fraction}"
 
 
 def row(rng, key, special_share):
     def value(column, digits):
-        special = ["NULL", "'NaN'"] + (["'inf'", "'-inf'"] if column.endswith("numeric") else [])
-        return rng.choice(special) if rng.random() < special_share else number(rng, *digits)
+        special = ["NULL", "'NaN'"] + (
+            ["'inf'", "'-inf'"] if column.endswith("numeric") else []
+        )
+        return (
+            rng.choice(special)
+            if rng.random() < special_share
+            else number(rng, *digits)
+        )
 
     return f"({key}, {', '.join(value(*column) for column in COLUMNS.items())})"
 
 
 def expression(rng, depth):
     if depth == 0 or rng.random() < 0.1:
-        return rng.choice("aabccdefg") if rng.random() < 0.8 else f"({number(rng, *rng.choice([(2, 2), (25, 25)]))})"
+        return (
+            rng.choice("aabccdefg")
+            if rng.random() < 0.8
+            else f"({number(rng, *rng.choice([(2, 2), (25, 25)]))})"
+        )
     form = rng.choice(FORMS)
-    return form.format(*(expression(rng, depth - 1) for _ in range(form.count("{}"))), n=f"({rng.randint(-6, 12)})")
+    return form.format(
+        *(expression(rng, depth - 1) for _ in range(form.count("{}"))),
+        n=f"({rng.randint(-6, 12)})",
+    )
 
 
 def test_random_expressions(postgres, server):
@@ -74,8 +121,15 @@ def test_random_expressions(postgres, server):
     for seed in range(int(os.environ.get("NUMERIC_EXPRESSIONS", "400")) // 100):
         rng = random.Random(seed)
         rows = ", ".join(row(rng, key, seed % 2 * 0.08) for key in range(1, 101))
-        queries = [f"SELECT id, {expression(rng, rng.randint(1, 3))} FROM t" for _ in range(100)]
-        agree(postgres, server, ["DELETE FROM t", f"INSERT INTO t VALUES {rows}", *queries])
+        queries = [
+            f"SELECT id, {expression(rng, rng.randint(1, 3))} FROM t"
+            for _ in range(100)
+        ]
+        agree(
+            postgres,
+            server,
+            ["DELETE FROM t", f"INSERT INTO t VALUES {rows}", *queries],
+        )
 
 
 @pytest.mark.cluster_sample
@@ -83,11 +137,15 @@ def test_aggregates_under_retraction(postgres, server):
     rng = random.Random(1)
     agree(postgres, server, TABLE)
     totals = "sum({0}), avg({0}), stddev({0}), var_pop({0}), trim_scale(min({0})), count(DISTINCT {0}), sum({0}) FILTER (WHERE id > 9)"
-    windows = (
-        "sum({0}) OVER w, avg({0}) OVER (w ROWS 2 PRECEDING), trim_scale(max({0}) OVER w), count(*) OVER (ORDER BY {0} RANGE 9.5 PRECEDING)"
-    )
-    queries = [f"SELECT id % 7, {totals.format(value)} FROM t GROUP BY 1" for value in [*"abcef", "c * d * c", "coalesce(c, 0)", "id"]]
-    queries += [f"SELECT id, {windows.format(value)} FROM t WINDOW w AS (PARTITION BY id % 3 ORDER BY id)" for value in "ac"]
+    windows = "sum({0}) OVER w, avg({0}) OVER (w ROWS 2 PRECEDING), trim_scale(max({0}) OVER w), count(*) OVER (ORDER BY {0} RANGE 9.5 PRECEDING)"
+    queries = [
+        f"SELECT id % 7, {totals.format(value)} FROM t GROUP BY 1"
+        for value in [*"abcef", "c * d * c", "coalesce(c, 0)", "id"]
+    ]
+    queries += [
+        f"SELECT id, {windows.format(value)} FROM t WINDOW w AS (PARTITION BY id % 3 ORDER BY id)"
+        for value in "ac"
+    ]
     queries += [
         "SELECT sum(a), avg(b), sum(DISTINCT f), avg(DISTINCT c) FROM t",
         "SELECT x.id, y.id FROM t x JOIN t y ON x.a BETWEEN y.c AND y.d",
@@ -102,8 +160,17 @@ def test_aggregates_under_retraction(postgres, server):
 
 
 def test_special_values_and_limits(postgres, server):
-    values = [f"'{value}'::numeric" for value in ["NaN", "inf", "-inf", "0.0", "1", "-1", "-2.5", "3"]]
-    binary = ["{} / {}", "{} % {}", "{} ^ {}", "log({}, {})", "width_bucket({}, {}, 2, 4)"]
+    values = [
+        f"'{value}'::numeric"
+        for value in ["NaN", "inf", "-inf", "0.0", "1", "-1", "-2.5", "3"]
+    ]
+    binary = [
+        "{} / {}",
+        "{} % {}",
+        "{} ^ {}",
+        "log({}, {})",
+        "width_bucket({}, {}, 2, 4)",
+    ]
     unary = [
         "sqrt({})",
         "ln({})",
@@ -115,8 +182,19 @@ def test_special_values_and_limits(postgres, server):
         "to_jsonb({})",
         "to_char({}, '999.9')",
     ]
-    agree(postgres, server, [f"SELECT {form.format(a, b)}" for form in binary for a in values for b in values])
-    agree(postgres, server, [f"SELECT {form.format(a)}" for form in unary for a in values])
+    agree(
+        postgres,
+        server,
+        [
+            f"SELECT {form.format(a, b)}"
+            for form in binary
+            for a in values
+            for b in values
+        ],
+    )
+    agree(
+        postgres, server, [f"SELECT {form.format(a)}" for form in unary for a in values]
+    )
     agree(
         postgres,
         server,
@@ -140,26 +218,48 @@ def test_special_values_and_limits(postgres, server):
 
 
 def test_every_way_in_keeps_the_scale_or_applies_the_declared_one(server):
-    server.run("CREATE TABLE t (a numeric, b numeric(40,3), c numeric(5,1), d numeric(40,1)[])")
-    for text, expected in [("19.90", ("19.90", "19.900", "19.9", "{19.9}")), ("NaN", ("NaN", "NaN", "NaN", "{NaN}"))]:
-        server.run("DELETE FROM t", f"INSERT INTO t VALUES ('{text}', '{text}', '{text}', '{{{text}}}')")
+    server.run(
+        "CREATE TABLE t (a numeric, b numeric(40,3), c numeric(5,1), d numeric(40,1)[])"
+    )
+    for text, expected in [
+        ("19.90", ("19.90", "19.900", "19.9", "{19.9}")),
+        ("NaN", ("NaN", "NaN", "NaN", "{NaN}")),
+    ]:
+        server.run(
+            "DELETE FROM t",
+            f"INSERT INTO t VALUES ('{text}', '{text}', '{text}', '{{{text}}}')",
+        )
         for mark in ("%t", "%b"):
-            server.connection.execute(f"INSERT INTO t VALUES ({', '.join([mark] * 4)})", [*[Decimal(text)] * 3, [Decimal(text)]])
+            server.connection.execute(
+                f"INSERT INTO t VALUES ({', '.join([mark] * 4)})",
+                [*[Decimal(text)] * 3, [Decimal(text)]],
+            )
         with server.connection.cursor().copy("COPY t FROM STDIN") as copy:
             copy.write_row([text, text, text, [text]])
-        server.post("/v1/tables/t/rows", f'[{{"a": "{text}", "b": "{text}", "c": "{text}", "d": ["{text}"]}}]').raise_for_status()
+        server.post(
+            "/v1/tables/t/rows",
+            f'[{{"a": "{text}", "b": "{text}", "c": "{text}", "d": ["{text}"]}}]',
+        ).raise_for_status()
         server.expect("SELECT * FROM t", [expected] * 5)
     assert outcome(server, "INSERT INTO t (b) VALUES (1e37)")[0] == "22003"
 
 
 def test_parquet_has_decimals_and_rejects_nan(server, folder):
-    server.run("CREATE TABLE t (a numeric, c numeric(5,1)) APPEND ONLY", "INSERT INTO t VALUES (1.50, 2), ('inf', 1), (1, 'NaN')")
+    server.run(
+        "CREATE TABLE t (a numeric, c numeric(5,1)) APPEND ONLY",
+        "INSERT INTO t VALUES (1.50, 2), ('inf', 1), (1, 'NaN')",
+    )
     server.run(
         f"CREATE SINK s FROM t WITH (connector = 'file', path = '{folder}', rollover_seconds = 1, on_error = 'record') FORMAT PLAIN ENCODE PARQUET"
     )
     server.expect(server.errors("s", "message LIKE '%NaN%'"), [("t",)] * 2)
     until(
-        lambda: [row for file in folder.glob("*.parquet") for row in parquet.read_table(file).to_pylist()], [{"a": Decimal("1.5"), "c": 2}]
+        lambda: [
+            row
+            for file in folder.glob("*.parquet")
+            for row in parquet.read_table(file).to_pylist()
+        ],
+        [{"a": Decimal("1.5"), "c": 2}],
     )
 
 
@@ -170,4 +270,6 @@ def test_a_recursion_ends_when_only_the_scale_grows(postgres, server):
 
 
 def test_functions_of_the_batch_engine_take_numbers(server):
-    assert server.rows("SELECT isnan(1::numeric), cardinality(array_distinct(ARRAY[1, 1.0, 1.00]))") == [("f", "1")]
+    assert server.rows(
+        "SELECT isnan(1::numeric), cardinality(array_distinct(ARRAY[1, 1.0, 1.00]))"
+    ) == [("f", "1")]

@@ -12,15 +12,36 @@ DAYS = ["2024-01-01", "2024-01-02", "infinity"]
 
 
 @pytest.mark.parametrize(
-    ("of", "points"), [("int4range", "124"), ("numrange", ["1", "1.50", "2"]), ("daterange", DAYS), ("tstzrange", DAYS)]
+    ("of", "points"),
+    [
+        ("int4range", "124"),
+        ("numrange", ["1", "1.50", "2"]),
+        ("daterange", DAYS),
+        ("tstzrange", DAYS),
+    ],
 )
 @pytest.mark.full
 def test_operators_over_all_pairs(postgres, server, of, points):
     pairs = itertools.combinations_with_replacement(["", *points, ""], 2)
-    ranges = ["empty", *dict.fromkeys(f"{left}{lower},{upper}{right}" for lower, upper in pairs for left in "[(" for right in "])")]
+    ranges = [
+        "empty",
+        *dict.fromkeys(
+            f"{left}{lower},{upper}{right}"
+            for lower, upper in pairs
+            for left in "[("
+            for right in "])"
+        ),
+    ]
     rows = ", ".join(f"({at}, '{text}')" for at, text in enumerate(ranges))
-    agree(postgres, server, f"SET timezone = 'UTC'; CREATE TABLE t (id int PRIMARY KEY, r {of}); INSERT INTO t VALUES {rows}, (-1, NULL)")
-    tests = ", ".join(f"a.r {symbol} b.r" for symbol in ["=", "<", "@>", "<@", "&&", "<<", ">>", "&<", "&>", "-|-", "*"])
+    agree(
+        postgres,
+        server,
+        f"SET timezone = 'UTC'; CREATE TABLE t (id int PRIMARY KEY, r {of}); INSERT INTO t VALUES {rows}, (-1, NULL)",
+    )
+    tests = ", ".join(
+        f"a.r {symbol} b.r"
+        for symbol in ["=", "<", "@>", "<@", "&&", "<<", ">>", "&<", "&>", "-|-", "*"]
+    )
     queries = [
         f"SELECT a.id, b.id, {tests}, range_merge(a.r, b.r), a.r @> lower(b.r), upper(a.r) <@ b.r FROM t a, t b",
         "SELECT a.id, b.id, a.r + b.r FROM t a, t b WHERE a.r && b.r OR a.r -|- b.r",
@@ -32,7 +53,18 @@ def test_operators_over_all_pairs(postgres, server, of, points):
 
 
 def test_range_input_and_errors(postgres, server):
-    wrong = ["[2,1]", "[1,2", "1,2", "[1,2,3]", "[a,2]", "[1,2147483647]", "[1]", '["",1]', ' ["1", 2] ', "EMPTY"]
+    wrong = [
+        "[2,1]",
+        "[1,2",
+        "1,2",
+        "[1,2,3]",
+        "[a,2]",
+        "[1,2147483647]",
+        "[1]",
+        '["",1]',
+        ' ["1", 2] ',
+        "EMPTY",
+    ]
     agree(postgres, server, [f"SELECT '{text}'::int4range" for text in wrong])
     agree(
         postgres,

@@ -9,9 +9,15 @@ pytestmark = pytest.mark.cluster_full
 
 def test_they_have_the_results_of_postgres(postgres, server):
     for side in (postgres, server):
-        side.run(*(f'CREATE EXTENSION IF NOT EXISTS "{name}"' for name in ["plpgsql", "pgcrypto", "uuid-ossp"]))
         side.run(
-            "CREATE TABLE t (id int PRIMARY KEY, doc jsonb, key uuid DEFAULT public.uuid_generate_v4())", "ALTER INDEX t_pkey RENAME TO k"
+            *(
+                f'CREATE EXTENSION IF NOT EXISTS "{name}"'
+                for name in ["plpgsql", "pgcrypto", "uuid-ossp"]
+            )
+        )
+        side.run(
+            "CREATE TABLE t (id int PRIMARY KEY, doc jsonb, key uuid DEFAULT public.uuid_generate_v4())",
+            "ALTER INDEX t_pkey RENAME TO k",
         )
         side.run("INSERT INTO t VALUES (1, '[[1, 2, 3]]'), (2, NULL)")
     algorithms = "unnest('{md5,sha1,sha224,SHA256,sha384,sha512}'::text[]) a"
@@ -31,12 +37,16 @@ def test_they_have_the_results_of_postgres(postgres, server):
 
 
 def test_a_users_function_hides_that_of_an_extension(server):
-    server.run("CREATE FUNCTION digest(a text, b text) RETURNS text LANGUAGE sql AS 'SELECT a || b'")
+    server.run(
+        "CREATE FUNCTION digest(a text, b text) RETURNS text LANGUAGE sql AS 'SELECT a || b'"
+    )
     assert server.rows("SELECT digest('a', 'b')") == [("ab",)]
 
 
 def test_lists_may_end_in_a_comma_as_in_risingwave(server):
-    server.run("CREATE SOURCE s (n int,) WITH (connector = 'datagen',) FORMAT PLAIN ENCODE JSON")
+    server.run(
+        "CREATE SOURCE s (n int,) WITH (connector = 'datagen',) FORMAT PLAIN ENCODE JSON"
+    )
     assert server.refusal("CREATE TABLE t (n int,,)")[0] == "42601"
 
 

@@ -16,7 +16,10 @@ ROWS = 30_000
 @pytest.mark.parametrize("start", ["SINCE begin()", "FULL"])
 def test_a_cancelled_fetch_does_not_block_other_sessions(tmp_path, bucket, start):
     server = Server(tmp_path, EDDYLINE_STORE_URL=bucket.url, EDDYLINE_DISK_CACHE="0")
-    server.run("CREATE TABLE t (k bigint, v bigint, padding text) APPEND ONLY", "CREATE SUBSCRIPTION s FROM t")
+    server.run(
+        "CREATE TABLE t (k bigint, v bigint, padding text) APPEND ONLY",
+        "CREATE SUBSCRIPTION s FROM t",
+    )
     load(server.connection, ROWS)
     server.run("VACUUM FULL")
     server.restart_cold()
@@ -39,6 +42,10 @@ def test_a_cancelled_fetch_does_not_block_other_sessions(tmp_path, bucket, start
         released.set()
 
         server.run("SET statement_timeout = '30s'")
-        assert value(server.connection, "SELECT sum(length(padding)) FROM t") == 64 * ROWS
+        assert (
+            value(server.connection, "SELECT sum(length(padding)) FROM t") == 64 * ROWS
+        )
         server.run(f"INSERT INTO t VALUES ({ROWS})")
-        assert sorted(row[0] for row in reader.execute("FETCH ALL FROM c")) == list(range(ROWS + 1))
+        assert sorted(row[0] for row in reader.execute("FETCH ALL FROM c")) == list(
+            range(ROWS + 1)
+        )

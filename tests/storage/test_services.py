@@ -24,7 +24,9 @@ def round_trip(server, scheme, options):
 def test_files_are_written_to_and_read_from_s3(server, bucket):
     keys = "s3.credentials.access = 'a', s3.credentials.secret = 'b'"
     round_trip(
-        server, "s3", f"connector = 's3', s3.bucket_name = 'bucket', s3.endpoint_url = 'http://127.0.0.1:{bucket.server_port}', {keys}"
+        server,
+        "s3",
+        f"connector = 's3', s3.bucket_name = 'bucket', s3.endpoint_url = 'http://127.0.0.1:{bucket.server_port}', {keys}",
     )
 
 
@@ -38,18 +40,28 @@ def test_files_are_written_to_and_read_from_azure(server, tmp_path):
 def test_a_source_on_a_missing_container_says_so(server, tmp_path):
     options = Azurite(tmp_path).options.replace("'bucket'", "'missing'")
     server.run(f"CREATE TABLE t (k int) WITH ({options}) FORMAT PLAIN ENCODE JSON")
-    server.expect("SELECT reason LIKE '%container does not exist%' FROM eddy_catalog.jobs", [("t",)])
+    server.expect(
+        "SELECT reason LIKE '%container does not exist%' FROM eddy_catalog.jobs",
+        [("t",)],
+    )
 
 
 @pytest.mark.nightly
 def test_state_on_azure_is_compacted_collected_and_restored(tmp_path):
-    variables = {"EDDYLINE_STORE_URL": Azurite(tmp_path).url, "EDDYLINE_BACKUP_RETENTION": "0s"}
+    variables = {
+        "EDDYLINE_STORE_URL": Azurite(tmp_path).url,
+        "EDDYLINE_BACKUP_RETENTION": "0s",
+    }
     server = Server(tmp_path / "original", **variables)
     load(server.connection, 300_000)
-    server.run("CREATE MATERIALIZED VIEW totals AS SELECT v, max(padding) FROM t GROUP BY v")
+    server.run(
+        "CREATE MATERIALIZED VIEW totals AS SELECT v, max(padding) FROM t GROUP BY v"
+    )
     server.restart_cold()
     server.run("DELETE FROM t WHERE k % 3 = 0", "VACUUM FULL", "ALTER SYSTEM BACKUP")
-    assert server.rows("SELECT DISTINCT status, conditional_writes FROM eddy_catalog.object_store") == [("ok", "t")]
+    assert server.rows(
+        "SELECT DISTINCT status, conditional_writes FROM eddy_catalog.object_store"
+    ) == [("ok", "t")]
     # A cluster keeps dead files for ten minutes.
     if not IS_CLUSTER:
         garbage = "SELECT stored_bytes - (SELECT sum(size_bytes) FROM eddy_catalog.sst_files) FROM eddy_catalog.object_store"
@@ -57,7 +69,11 @@ def test_state_on_azure_is_compacted_collected_and_restored(tmp_path):
     server.kill()
     restored = Server(tmp_path / "restored", EDDYLINE_RESTORE="latest", **variables)
     assert value(restored.connection, "SELECT count(*) FROM t") == 200_000
-    assert restored.rows("VERIFY STORE") == restored.rows("VERIFY MATERIALIZED VIEW totals") == []
+    assert (
+        restored.rows("VERIFY STORE")
+        == restored.rows("VERIFY MATERIALIZED VIEW totals")
+        == []
+    )
 
 
 def test_no_service_uses_the_identity_of_the_machine_by_default(server):
@@ -68,5 +84,7 @@ def test_no_service_uses_the_identity_of_the_machine_by_default(server):
         "connector = 'file', path = 'gcs://b/*.json?credential='",
     ]:
         # A source without a view opens nothing.
-        sqlstate, message = server.refusal(f"CREATE SOURCE s (k int) WITH ({options}) FORMAT PLAIN ENCODE JSON")
+        sqlstate, message = server.refusal(
+            f"CREATE SOURCE s (k int) WITH ({options}) FORMAT PLAIN ENCODE JSON"
+        )
         assert (sqlstate, "--cloud-identity" in message) == ("42501", True), options

@@ -8,11 +8,61 @@ from harness import ROOT, debian_files
 
 PIECES = [
     *"aeEx0157_ .-/:@+&;#<>~'\"\\=!,\n",
-    *[".", "-", "-", "/", "/", "..", "./", "://", "ab", "com", "Running", "the", "of", "12", "3.5", "e5", "a-b", "x.org", "www.a.com/", "me@"],
+    *[
+        ".",
+        "-",
+        "-",
+        "/",
+        "/",
+        "..",
+        "./",
+        "://",
+        "ab",
+        "com",
+        "Running",
+        "the",
+        "of",
+        "12",
+        "3.5",
+        "e5",
+        "a-b",
+        "x.org",
+        "www.a.com/",
+        "me@",
+    ],
     *["é", "ñu", "İ", "ß", "日本", "²", "٣", "\u0301", "\u00a0", "amp", "&#x1f;"],
-    *["  ", "<a ", "</a>", "<br/>", "<!--", "-->", "<script>", "</script>", "<style ", "<?xml ", "<!DOCTYPE "],
+    *[
+        "  ",
+        "<a ",
+        "</a>",
+        "<br/>",
+        "<!--",
+        "-->",
+        "<script>",
+        "</script>",
+        "<style ",
+        "<?xml ",
+        "<!DOCTYPE ",
+    ],
 ]
-QUERY_PIECES = [*"&&||!()':*AB-\"\\<", *" " * 9, "<->", "<2>", "<0>", "or", "OR", "the", "of", "cats", "dog", "x-ray", "1.5", "a-the-b", ":*", ":AB"]
+QUERY_PIECES = [
+    *"&&||!()':*AB-\"\\<",
+    *" " * 9,
+    "<->",
+    "<2>",
+    "<0>",
+    "or",
+    "OR",
+    "the",
+    "of",
+    "cats",
+    "dog",
+    "x-ray",
+    "1.5",
+    "a-the-b",
+    ":*",
+    ":AB",
+]
 LEXEMES = ["a", "ab", "abc", "b", "c"]
 
 
@@ -22,14 +72,19 @@ def noise(chance, pieces, length):
 
 def vector(chance):
     def entry(lexeme):
-        positions = ",".join(f"{chance.choice([chance.randint(1, 9)] * 9 + [200])}{chance.choice('AB   ')}".strip() for _ in range(chance.randint(1, 4)))
+        positions = ",".join(
+            f"{chance.choice([chance.randint(1, 9)] * 9 + [200])}{chance.choice('AB   ')}".strip()
+            for _ in range(chance.randint(1, 4))
+        )
         return lexeme if chance.random() < 0.07 else f"{lexeme}:{positions}"
 
     return " ".join(map(entry, chance.choices(LEXEMES, k=chance.randint(0, 6))))
 
 
 def query(chance, words=LEXEMES, flags=("", "", "", "", ":*", ":A", ":*BD"), depth=3):
-    """A word has the same flags throughout, because PostgreSQL's unstable sort decides which of them `ts_rank` takes."""
+    """A word has the same flags throughout, because PostgreSQL's unstable sort decides
+    which of them `ts_rank` takes.
+    """
     operands = [word + chance.choice(flags) for word in dict.fromkeys(words)]
 
     def tree(depth):
@@ -46,17 +101,32 @@ def words_of(text):
 
 def headline_options(chance):
     least = chance.randint(1, 8)
-    chosen = [f"MinWords={least}, MaxWords={least + chance.randint(1, 12)}", f"MaxFragments={chance.randint(0, 3)}", f"ShortWord={chance.randint(0, 5)}"]
+    chosen = [
+        f"MinWords={least}, MaxWords={least + chance.randint(1, 12)}",
+        f"MaxFragments={chance.randint(0, 3)}",
+        f"ShortWord={chance.randint(0, 5)}",
+    ]
     rare = ["HighlightAll=true", 'StartSel="[ ", StopSel=]', "FragmentDelimiter='|'"]
-    return ", ".join([option for option in chosen if chance.random() < 0.7] + [option for option in rare if chance.random() < 0.1])
+    return ", ".join(
+        [option for option in chosen if chance.random() < 0.7]
+        + [option for option in rare if chance.random() < 0.1]
+    )
 
 
 def paragraphs(files):
     seen = set()
     for file in files:
-        text = gzip.decompress(file.read_bytes()).decode(errors="ignore") if file.suffix == ".dz" else file.read_text(errors="ignore")
+        text = (
+            gzip.decompress(file.read_bytes()).decode(errors="ignore")
+            if file.suffix == ".dz"
+            else file.read_text(errors="ignore")
+        )
         for paragraph in re.split(r'\n\s*\n|"""', text.replace("\0", "")):
-            if 80 <= len(paragraph) <= 4000 and len(re.findall(r"\b(?:the|of|is|a|to|and)\b", paragraph)) > 2 and paragraph not in seen:
+            if (
+                80 <= len(paragraph) <= 4000
+                and len(re.findall(r"\b(?:the|of|is|a|to|and)\b", paragraph)) > 2
+                and paragraph not in seen
+            ):
                 seen.add(paragraph)
                 yield paragraph
 
@@ -64,11 +134,29 @@ def paragraphs(files):
 def real_texts():
     """Paragraphs of the manual, and then of the packages' descriptions and sources."""
     yield from paragraphs(sorted((ROOT / "docs").glob("**/*.md")))
-    files = sorted(file.locate() for package in importlib.metadata.distributions() for file in package.files or [] if file.suffix in (".py", ".pyi", ".json", ""))
-    yield from paragraphs(file for file in files if file.is_file() and (file.suffix or file.name == "METADATA"))
+    files = sorted(
+        file.locate()
+        for package in importlib.metadata.distributions()
+        for file in package.files or []
+        if file.suffix in (".py", ".pyi", ".json", "")
+    )
+    yield from paragraphs(
+        file
+        for file in files
+        if file.is_file() and (file.suffix or file.name == "METADATA")
+    )
 
 
 def many_real_texts():
-    """Paragraphs of the manuals of Linux and Python, and then of the GNU Collaborative International Dictionary of English."""
-    shared = debian_files("texts", "linux-doc", "python3-doc", "dict-gcide") / "usr/share"
-    return paragraphs([*sorted(shared.glob("doc/**/_sources/**/*.txt")), shared / "dictd/gcide.dict.dz"])
+    """Paragraphs of the manuals of Linux and Python, and then of the GNU Collaborative
+    International Dictionary of English.
+    """
+    shared = (
+        debian_files("texts", "linux-doc", "python3-doc", "dict-gcide") / "usr/share"
+    )
+    return paragraphs(
+        [
+            *sorted(shared.glob("doc/**/_sources/**/*.txt")),
+            shared / "dictd/gcide.dict.dz",
+        ]
+    )

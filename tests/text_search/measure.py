@@ -1,4 +1,6 @@
-"""Lexemes, matches, ranks and indexed searches of real texts beside PostgreSQL, for `docs/benchmarks.md`. Fails if an answer differs."""
+"""Lexemes, matches, ranks and indexed searches of real texts beside PostgreSQL, for
+`docs/benchmarks.md`. Fails if an answer differs.
+"""
 
 import argparse
 import itertools
@@ -15,7 +17,15 @@ from harness import Postgres, Server, cpu_seconds, server_scope, until
 from text_search import inputs
 from text_search.oracle import load, quoted, use_unicode
 
-SEARCHES = ["watermark", "timezone offset", '"memory limit"', "checksum or digest", "parameter", "the default value", "device"]
+SEARCHES = [
+    "watermark",
+    "timezone offset",
+    '"memory limit"',
+    "checksum or digest",
+    "parameter",
+    "the default value",
+    "device",
+]
 SHAPES = {
     "count": "SELECT count(*) FROM docs WHERE d @@ {query}",
     "best 10": "SELECT id, ts_rank(d, {query}) AS r FROM docs WHERE d @@ {query} ORDER BY r DESC, id LIMIT 10",
@@ -35,8 +45,18 @@ def cpu(side):
     if isinstance(side, Server):
         return cpu_seconds(side)
     ticks = 0
-    for pid in [side.process.pid, *Path(f"/proc/{side.process.pid}/task/{side.process.pid}/children").read_text().split()]:
-        ticks += sum(map(int, Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[11:15]))
+    for pid in [
+        side.process.pid,
+        *Path(f"/proc/{side.process.pid}/task/{side.process.pid}/children")
+        .read_text()
+        .split(),
+    ]:
+        ticks += sum(
+            map(
+                int,
+                Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[11:15],
+            )
+        )
     return ticks / os.sysconf("SC_CLK_TCK")
 
 
@@ -48,55 +68,142 @@ def cost(side, *statements):
 
 def rates(postgres, side, statement, seconds):
     """Queries of one client per second, and per CPU-second of the server."""
-    command = [postgres.programs / "pgbench", "-n", "-M", "prepared", "-T", str(seconds), "-f", "-", side.url]
+    command = [
+        postgres.programs / "pgbench",
+        "-n",
+        "-M",
+        "prepared",
+        "-T",
+        str(seconds),
+        "-f",
+        "-",
+        side.url,
+    ]
     used = cpu(side)
-    output = subprocess.run(command, input=statement, capture_output=True, text=True, check=True).stdout
-    until(lambda: postgres.value("SELECT count(*) FROM pg_stat_activity WHERE application_name = 'pgbench'"), "0")
+    output = subprocess.run(
+        command, input=statement, capture_output=True, text=True, check=True
+    ).stdout
+    until(
+        lambda: postgres.value(
+            "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'pgbench'"
+        ),
+        "0",
+    )
     time.sleep(0.1)
-    return float(re.search(r"tps = ([\d.]+)", output)[1]), int(re.search(r"actually processed: (\d+)", output)[1]) / (cpu(side) - used)
+    return float(re.search(r"tps = ([\d.]+)", output)[1]), int(
+        re.search(r"actually processed: (\d+)", output)[1]
+    ) / (cpu(side) - used)
 
 
 def differences(postgres, server, name, statements):
     """Prints how many rows differ, and the first of them. The first column is a key."""
     rows, found = 0, []
     for statement in statements:
-        ours, theirs = ({key: rest for key, *rest in side.rows(statement)} for side in (server, postgres))
+        ours, theirs = (
+            {key: rest for key, *rest in side.rows(statement)}
+            for side in (server, postgres)
+        )
         rows += len(theirs)
-        found += [(statement, key, ours.get(key), theirs.get(key)) for key in sorted(ours.keys() | theirs.keys()) if ours.get(key) != theirs.get(key)]
+        found += [
+            (statement, key, ours.get(key), theirs.get(key))
+            for key in sorted(ours.keys() | theirs.keys())
+            if ours.get(key) != theirs.get(key)
+        ]
     print(f"{name}: {len(found)} of {rows} rows differ")
     for statement, key, ours, theirs in found[:20]:
-        ours, theirs = (set(" ".join(row or ["no row"]).split()) for row in (ours, theirs))
-        print(f"  {statement}: row {key} has {sorted(ours - theirs)}, and in PostgreSQL {sorted(theirs - ours)}")
+        ours, theirs = (
+            set(" ".join(row or ["no row"]).split()) for row in (ours, theirs)
+        )
+        print(
+            f"  {statement}: row {key} has {sorted(ours - theirs)}, and in PostgreSQL {sorted(theirs - ours)}"
+        )
     return len(found)
 
 
 def compare(folder, count, seconds):
-    chance, texts = random.Random(1), list(itertools.islice(inputs.many_real_texts(), count))
+    chance, texts = (
+        random.Random(1),
+        list(itertools.islice(inputs.many_real_texts(), count)),
+    )
     assert len(texts) == count, f"there are only {len(texts)} texts"
-    queries = [inputs.query(chance, chance.choices(inputs.words_of(text), k=3), flags=["", "", "", ":*"], depth=2) for text in texts]
-    postgres, server = use_unicode(Postgres(shared_buffers="1GB", autovacuum="off")), Server(folder)
-    print(f"{count} texts, {sum(len(text.encode()) for text in texts) / 1e6:.1f} MB; PostgreSQL {postgres.value('SHOW server_version')}")
-    load([postgres, server], "texts", "body text, query text", list(zip(texts, queries, strict=True)))
+    queries = [
+        inputs.query(
+            chance,
+            chance.choices(inputs.words_of(text), k=3),
+            flags=["", "", "", ":*"],
+            depth=2,
+        )
+        for text in texts
+    ]
+    postgres, server = (
+        use_unicode(Postgres(shared_buffers="1GB", autovacuum="off")),
+        Server(folder),
+    )
+    print(
+        f"{count} texts, {sum(len(text.encode()) for text in texts) / 1e6:.1f} MB; PostgreSQL {postgres.value('SHOW server_version')}"
+    )
+    load(
+        [postgres, server],
+        "texts",
+        "body text, query text",
+        list(zip(texts, queries, strict=True)),
+    )
     for name, side in [("PostgreSQL", postgres), ("Eddyline", server)]:
-        stored = cost(side, "CREATE TABLE docs (id int PRIMARY KEY, body text, d tsvector)", "INSERT INTO docs SELECT id, body, to_tsvector('english', body) FROM texts")
-        print(f"{name}: parsed and stored in {stored}, indexed in {cost(side, 'CREATE INDEX ON docs USING gin (d)')}")
+        stored = cost(
+            side,
+            "CREATE TABLE docs (id int PRIMARY KEY, body text, d tsvector)",
+            "INSERT INTO docs SELECT id, body, to_tsvector('english', body) FROM texts",
+        )
+        print(
+            f"{name}: parsed and stored in {stored}, indexed in {cost(side, 'CREATE INDEX ON docs USING gin (d)')}"
+        )
     postgres.run("VACUUM ANALYZE")
     server.run("VACUUM FULL")
 
-    different = sum(differences(postgres, server, name, [statement]) for name, statement in PER_TEXT.items())
+    different = sum(
+        differences(postgres, server, name, [statement])
+        for name, statement in PER_TEXT.items()
+    )
     ranked = "SELECT id, ts_rank(d, {0}), ts_rank_cd(d, {0}) FROM docs WHERE d @@ {0}"
-    sample = [ranked.format(f"to_tsquery('english', {quoted(query)})") for query in [query for query in queries if "!" not in query][:: count // INDEXED_QUERIES or 1]]
-    different += differences(postgres, server, f"matches and ranks of {len(sample)} indexed queries", sample)
+    sample = [
+        ranked.format(f"to_tsquery('english', {quoted(query)})")
+        for query in [query for query in queries if "!" not in query][
+            :: count // INDEXED_QUERIES or 1
+        ]
+    ]
+    different += differences(
+        postgres, server, f"matches and ranks of {len(sample)} indexed queries", sample
+    )
 
-    print("| Search | Matches | Query | Per second | PostgreSQL | Ratio | Per CPU-second | PostgreSQL | Ratio |")
+    print(
+        "| Search | Matches | Query | Per second | PostgreSQL | Ratio | Per CPU-second | PostgreSQL | Ratio |"
+    )
     for search in SEARCHES:
-        statements = {name: shape.format(query=f"websearch_to_tsquery('english', {quoted(search)})") for name, shape in SHAPES.items()}
+        statements = {
+            name: shape.format(
+                query=f"websearch_to_tsquery('english', {quoted(search)})"
+            )
+            for name, shape in SHAPES.items()
+        }
         for name, statement in statements.items():
             assert server.rows(statement) == postgres.rows(statement), statement
-            assert "GIN index scan" in str(server.rows(f"EXPLAIN {statement}")), statement
-            pairs = zip(*(rates(postgres, side, statement, seconds) for side in (server, postgres)), strict=True)
-            figures = " | ".join(f"{ours:,.0f} | {theirs:,.0f} | {ours / theirs:.2f}" for ours, theirs in pairs)
-            print(f"| `{search}` | {int(postgres.value(statements['count'])):,} | {name} | {figures} |")
+            assert "GIN index scan" in str(server.rows(f"EXPLAIN {statement}")), (
+                statement
+            )
+            pairs = zip(
+                *(
+                    rates(postgres, side, statement, seconds)
+                    for side in (server, postgres)
+                ),
+                strict=True,
+            )
+            figures = " | ".join(
+                f"{ours:,.0f} | {theirs:,.0f} | {ours / theirs:.2f}"
+                for ours, theirs in pairs
+            )
+            print(
+                f"| `{search}` | {int(postgres.value(statements['count'])):,} | {name} | {figures} |"
+            )
     return different
 
 

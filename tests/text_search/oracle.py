@@ -6,7 +6,9 @@ from harness import unique_name
 def use_unicode(postgres):
     """In the C locale, every character beyond ASCII would be a letter."""
     postgres.database = unique_name("unicode")
-    postgres.run(f"CREATE DATABASE {postgres.database} TEMPLATE template0 LC_CTYPE 'C.UTF-8'")
+    postgres.run(
+        f"CREATE DATABASE {postgres.database} TEMPLATE template0 LC_CTYPE 'C.UTF-8'"
+    )
     postgres.connection = postgres.connect()
     return postgres
 

@@ -20,16 +20,41 @@ def document(chance, depth=2):
             return chance.choice([1, 1.0, 10, -1, 0, "a", "b", "1", None, True])
         case 2:
             return [document(chance, depth - 1) for _ in range(chance.randrange(3))]
-    return {key: document(chance, depth - 1) for key in chance.sample("abc", chance.randrange(3))}
+    return {
+        key: document(chance, depth - 1)
+        for key in chance.sample("abc", chance.randrange(3))
+    }
 
 
 def numbers(chance):
-    return "{" + ",".join(chance.choices(["1", "1.0", "2.50", "2.5", "3", "NULL"], k=chance.randrange(4))) + "}"
+    return (
+        "{"
+        + ",".join(
+            chance.choices(
+                ["1", "1.0", "2.50", "2.5", "3", "NULL"], k=chance.randrange(4)
+            )
+        )
+        + "}"
+    )
 
 
 def row(chance):
-    words = " ".join(chance.choices(WORDS, weights=[1 / (rank + 1) ** 2 for rank in range(len(WORDS))], k=chance.randrange(9)))
-    return [None if chance.random() < 0.05 else value for value in (words, inputs.vector(chance), json.dumps(document(chance)), numbers(chance))]
+    words = " ".join(
+        chance.choices(
+            WORDS,
+            weights=[1 / (rank + 1) ** 2 for rank in range(len(WORDS))],
+            k=chance.randrange(9),
+        )
+    )
+    return [
+        None if chance.random() < 0.05 else value
+        for value in (
+            words,
+            inputs.vector(chance),
+            json.dumps(document(chance)),
+            numbers(chance),
+        )
+    ]
 
 
 def conditions(chance):
@@ -52,7 +77,12 @@ def plan(server, query):
 def test_answers_through_changes_and_a_kill(server, postgres):
     chance = random.Random(1)
     server.run("SET streaming_parallelism = 2")
-    load([postgres, server], "t", "body text, d tsvector, doc jsonb, amounts numeric[]", [row(chance) for _ in range(3000)])
+    load(
+        [postgres, server],
+        "t",
+        "body text, d tsvector, doc jsonb, amounts numeric[]",
+        [row(chance) for _ in range(3000)],
+    )
     assert server.notices(f"CREATE INDEX of_text ON t USING gin ({TEXT})") == ""
     server.run("CREATE INDEX of_rest ON t USING gin (d, doc, amounts)")
     for condition in conditions(chance):
@@ -60,14 +90,28 @@ def test_answers_through_changes_and_a_kill(server, postgres):
         assert "GIN index scan: t by of_" in plan(server, query)
         # A volatile function keeps a query from its direct plan.
         assert "ScanExec: t by of_" in plan(server, f"ANALYZE {query} AND random() < 2")
-    for step, change in enumerate(["UPDATE t SET body = body || ' w7', d = d || 'c:1A' WHERE id % 5 = 0", "DELETE FROM t WHERE doc ? 'b'", "UPDATE t SET id = -id, doc = '[1]' WHERE id % 7 = 1"]):
+    for step, change in enumerate(
+        [
+            "UPDATE t SET body = body || ' w7', d = d || 'c:1A' WHERE id % 5 = 0",
+            "DELETE FROM t WHERE doc ? 'b'",
+            "UPDATE t SET id = -id, doc = '[1]' WHERE id % 7 = 1",
+        ]
+    ):
         agree(postgres, server, [change])
         if step == 1:
             server.restart()
         for _ in range(8):
             own = conditions(chance)
             for condition in [*own, " AND ".join(chance.sample(own, 2))]:
-                agree(postgres, server, [f"SELECT id, body FROM t WHERE {condition}", f"SELECT count(*) FROM t WHERE {condition}", f"SELECT id FROM t WHERE {condition} AND random() < 2"])
+                agree(
+                    postgres,
+                    server,
+                    [
+                        f"SELECT id, body FROM t WHERE {condition}",
+                        f"SELECT count(*) FROM t WHERE {condition}",
+                        f"SELECT id FROM t WHERE {condition} AND random() < 2",
+                    ],
+                )
 
 
 def test_joins_views_transactions_and_partial_indexes(server, postgres):
@@ -90,18 +134,55 @@ def test_joins_views_transactions_and_partial_indexes(server, postgres):
         assert "GIN index scan" in plan(server, query), query
     queries.append("SELECT n FROM t WHERE tags @> '{g7}'")
     assert "GIN" not in plan(server, queries[-1])
-    agree(postgres, server, [*queries, "BEGIN", "UPDATE t SET body = 'word5 word1', tags = '{g7}' WHERE n < 1", *queries, "COMMIT", *queries])
-    changes = ["ALTER TABLE t ADD more int DEFAULT 1", "ALTER TABLE t RENAME tags TO labels", "ALTER TABLE t RENAME labels TO tags", "TRUNCATE t", "INSERT INTO t VALUES ('t1', 1, 'word1', '{g7}')"]
+    agree(
+        postgres,
+        server,
+        [
+            *queries,
+            "BEGIN",
+            "UPDATE t SET body = 'word5 word1', tags = '{g7}' WHERE n < 1",
+            *queries,
+            "COMMIT",
+            *queries,
+        ],
+    )
+    changes = [
+        "ALTER TABLE t ADD more int DEFAULT 1",
+        "ALTER TABLE t RENAME tags TO labels",
+        "ALTER TABLE t RENAME labels TO tags",
+        "TRUNCATE t",
+        "INSERT INTO t VALUES ('t1', 1, 'word1', '{g7}')",
+    ]
     for change in changes:
         agree(postgres, server, [change, *queries])
-    server.run("CREATE MATERIALIZED VIEW v AS SELECT tenant, to_tsvector(string_agg(body, ' ')) AS d FROM t GROUP BY 1", "CREATE INDEX ON v USING gin (d)")
+    server.run(
+        "CREATE MATERIALIZED VIEW v AS SELECT tenant, to_tsvector(string_agg(body, ' ')) AS d FROM t GROUP BY 1",
+        "CREATE INDEX ON v USING gin (d)",
+    )
     server.run("INSERT INTO t VALUES ('t9', 1, 'Cats')")
-    assert server.rows("SELECT tenant FROM v WHERE d @@ 'cat'") == [("t9",)] and "GIN" in plan(server, "SELECT tenant FROM v WHERE d @@ 'cat'")
-    agree(postgres, server, ["SELECT indexname FROM pg_indexes WHERE indexdef LIKE '%USING gin (tags)%'", "SELECT amname FROM pg_class c JOIN pg_am a ON a.oid = relam WHERE relname = 'of_text'"])
+    assert server.rows("SELECT tenant FROM v WHERE d @@ 'cat'") == [
+        ("t9",)
+    ] and "GIN" in plan(server, "SELECT tenant FROM v WHERE d @@ 'cat'")
+    agree(
+        postgres,
+        server,
+        [
+            "SELECT indexname FROM pg_indexes WHERE indexdef LIKE '%USING gin (tags)%'",
+            "SELECT amname FROM pg_class c JOIN pg_am a ON a.oid = relam WHERE relname = 'of_text'",
+        ],
+    )
 
 
 def test_other_gin_indexes_store_nothing(server):
-    server.run("CREATE TABLE t (id int PRIMARY KEY, body text, doc jsonb)", """INSERT INTO t VALUES (1, 'a', '{"a": 1}')""", "CREATE INDEX ON t USING gin (doc jsonb_path_ops)")
-    assert "stores nothing" in server.notices("CREATE INDEX ON t USING gin (body gin_trgm_ops)")
+    server.run(
+        "CREATE TABLE t (id int PRIMARY KEY, body text, doc jsonb)",
+        """INSERT INTO t VALUES (1, 'a', '{"a": 1}')""",
+        "CREATE INDEX ON t USING gin (doc jsonb_path_ops)",
+    )
+    assert "stores nothing" in server.notices(
+        "CREATE INDEX ON t USING gin (body gin_trgm_ops)"
+    )
     server.run("ALTER TABLE t ALTER doc TYPE text")
-    assert server.rows("SELECT id FROM t WHERE doc::jsonb @> '{}' AND body LIKE '%a%'") == [("1",)]
+    assert server.rows(
+        "SELECT id FROM t WHERE doc::jsonb @> '{}' AND body LIKE '%a%'"
+    ) == [("1",)]

@@ -1,7 +1,8 @@
-"""TPC-DS: all 99 queries as SELECT and as materialized views, compared with PostgreSQL before and after changes.
+"""TPC-DS: all 99 queries as SELECT and as materialized views, compared with PostgreSQL
+before and after changes.
 
-python run.py EDDYLINE POSTGRES [SCALE [QUERY ..]]
-The first two are connection strings. Needs psycopg 3, duckdb and duckdb-extension-tpcds, which has the data and the queries.
+python run.py EDDYLINE POSTGRES [SCALE [QUERY ..]] The first two are connection strings.
+Needs psycopg 3, duckdb and duckdb-extension-tpcds, which has the data and the queries.
 """
 
 import pathlib
@@ -26,7 +27,9 @@ FACTS = {
 
 
 def load(generator, servers):
-    for table, definition in generator.execute("SELECT table_name, sql FROM duckdb_tables()").fetchall():
+    for table, definition in generator.execute(
+        "SELECT table_name, sql FROM duckdb_tables()"
+    ).fetchall():
         with tempfile.NamedTemporaryFile(suffix=".csv") as file:
             generator.execute(f"COPY {table} TO '{file.name}' (HEADER false)")
             data = pathlib.Path(file.name).read_bytes()
@@ -49,10 +52,16 @@ def rows(server, query):
     """Sorted, with numbers to ten digits; or the error."""
 
     def cell(value):
-        return f"{float(value):.10g}" if isinstance(value, (Decimal, float)) else str(value)
+        return (
+            f"{float(value):.10g}"
+            if isinstance(value, (Decimal, float))
+            else str(value)
+        )
 
     try:
-        return sorted([cell(value) for value in row] for row in server.execute(query).fetchall())
+        return sorted(
+            [cell(value) for value in row] for row in server.execute(query).fetchall()
+        )
     except psycopg.Error as error:
         return f"{error.sqlstate}: {error.diag.message_primary}"
 
@@ -61,7 +70,11 @@ def prepared(postgres, query):
     """The query with ties under LIMIT broken by all columns, and its width."""
     query = query.strip().rstrip(";")
     width = len(postgres.execute(f"SELECT * FROM ({query}) q LIMIT 0").description)
-    ties = "".join(f", {number + 1}" for number in range(width)) if "ORDER BY" in query.upper() else ""
+    ties = (
+        "".join(f", {number + 1}" for number in range(width))
+        if "ORDER BY" in query.upper()
+        else ""
+    )
     return re.sub(r"(?i)\s+LIMIT 100$", rf"{ties} LIMIT 100", query), width
 
 
@@ -69,26 +82,46 @@ def main():
     scale = float(sys.argv[3]) if len(sys.argv) > 3 else 0.02
     chosen = [int(number) for number in sys.argv[4:]] or list(range(1, 100))
     ours, theirs = (psycopg.connect(text, autocommit=True) for text in sys.argv[1:3])
-    theirs.execute("DROP SCHEMA IF EXISTS tpcds CASCADE; CREATE SCHEMA tpcds; SET search_path = tpcds; SET enable_nestloop = off")
+    theirs.execute(
+        "DROP SCHEMA IF EXISTS tpcds CASCADE; CREATE SCHEMA tpcds; SET search_path = tpcds; SET enable_nestloop = off"
+    )
     generator = duckdb.connect()
-    generator.load_extension(str(next(pathlib.Path(duckdb_extension_tpcds.__file__).parent.rglob("*.duckdb_extension"))))
+    generator.load_extension(
+        str(
+            next(
+                pathlib.Path(duckdb_extension_tpcds.__file__).parent.rglob(
+                    "*.duckdb_extension"
+                )
+            )
+        )
+    )
     generator.execute(f"CALL dsdgen(sf = {scale})")
     load(generator, (ours, theirs))
     theirs.execute("ANALYZE")
-    texts = dict(generator.execute("SELECT query_nr, query FROM tpcds_queries()").fetchall())
+    texts = dict(
+        generator.execute("SELECT query_nr, query FROM tpcds_queries()").fetchall()
+    )
     different, with_rows = set(), set()
 
     def compare(number, kind, found, wanted):
         if found != wanted:
             different.add(f"q{number} {kind}")
-            print(f"q{number} {kind}: {str(found)[:300]}\n  PostgreSQL: {str(wanted)[:300]}", flush=True)
+            print(
+                f"q{number} {kind}: {str(found)[:300]}\n  PostgreSQL: {str(wanted)[:300]}",
+                flush=True,
+            )
 
     for step, first in enumerate(range(0, len(chosen), VIEWS_AT_ONCE)):
-        batch = {number: prepared(theirs, texts[number]) for number in chosen[first : first + VIEWS_AT_ONCE]}
+        batch = {
+            number: prepared(theirs, texts[number])
+            for number in chosen[first : first + VIEWS_AT_ONCE]
+        }
         for number, (query, width) in batch.items():
             columns = ", ".join(f"c{at}" for at in range(width))
             try:
-                ours.execute(f"CREATE MATERIALIZED VIEW q{number} ({columns}) AS {query}")
+                ours.execute(
+                    f"CREATE MATERIALIZED VIEW q{number} ({columns}) AS {query}"
+                )
             except psycopg.Error as error:
                 print(f"q{number}: {error}", flush=True)
         for statements in ([], changes(step)):
@@ -103,7 +136,9 @@ def main():
                     with_rows.add(number)
                 compare(number, "SELECT", rows(ours, query), wanted)
                 if not isinstance(wanted, str):
-                    compare(number, "view", rows(ours, f"SELECT * FROM q{number}"), wanted)
+                    compare(
+                        number, "view", rows(ours, f"SELECT * FROM q{number}"), wanted
+                    )
         for number in batch:
             ours.execute(f"DROP MATERIALIZED VIEW IF EXISTS q{number}")
     print(f"{len(chosen)} queries, {len(with_rows)} with rows")

@@ -17,7 +17,8 @@ import psycopg
 
 from harness import TIMEOUT, connect, unique_name
 
-# On a loaded machine a missing lock can go unnoticed in this time. No expected result depends on it.
+# On a loaded machine a missing lock can go unnoticed in this time. No expected result
+# depends on it.
 WAIT_SECONDS = 0.1
 TABLES = {
     "t": "CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t VALUES (1, 10), (2, 20)",
@@ -34,8 +35,19 @@ def execute(connection, statement):
             with connection.cursor().copy(command) as copy:
                 copy.write(f"{line}\n")
             return "no rows"
-        cursor = connection.execute(statement.removeprefix("prepared "), prepare=statement.startswith("prepared "))
-        return ", ".join(sorted(" ".join(map(str, row)) for row in (cursor if cursor.description else []))) or "no rows"
+        cursor = connection.execute(
+            statement.removeprefix("prepared "),
+            prepare=statement.startswith("prepared "),
+        )
+        return (
+            ", ".join(
+                sorted(
+                    " ".join(map(str, row))
+                    for row in (cursor if cursor.description else [])
+                )
+            )
+            or "no rows"
+        )
     except psycopg.Error as error:
         print(f"{statement}: {error}")
         return f"error {error.sqlstate}"
@@ -52,7 +64,9 @@ class Sessions:
     def __getitem__(self, name):
         if name not in self.connections:
             options = f"-c search_path={self.schema} -c statement_timeout={TIMEOUT}s -c lock_timeout=10s"
-            self.connections[name] = connect(self.url, options=options, prepare_threshold=1000)
+            self.connections[name] = connect(
+                self.url, options=options, prepare_threshold=1000
+            )
         return self.connections[name]
 
     def run(self, script):
@@ -64,14 +78,20 @@ class Sessions:
         assert not self.pending
 
     def step(self, line):
-        name, statement, expected = re.fullmatch(r"(\w+): (.*?)(?: => (.*))?", line).groups()
+        name, statement, expected = re.fullmatch(
+            r"(\w+): (.*?)(?: => (.*))?", line
+        ).groups()
         if statement != "...":
             self.pending[name] = self.pool.submit(execute, self[name], statement)
         if expected == "waits":
-            assert not wait([self.pending[name]], WAIT_SECONDS).done, f"{line}, but it ended with {self.pending[name].result()}"
+            assert not wait([self.pending[name]], WAIT_SECONDS).done, (
+                f"{line}, but it ended with {self.pending[name].result()}"
+            )
             return
         found = self.pending.pop(name).result()
-        assert found == expected if expected else not found.startswith("error"), f"{line}, but found {found}"
+        assert found == expected if expected else not found.startswith("error"), (
+            f"{line}, but found {found}"
+        )
 
     def close(self):
         # Idle sessions go first, since the others wait for their locks.

@@ -13,8 +13,17 @@ def test_a_new_column_appears_with_the_rows_of_its_commit(tmp_path):
     server = Server(tmp_path, EDDYLINE_FAILPOINTS="meta.install_version=sleep(100)")
     server.run("CREATE TABLE t (id int)")
     with connect(server.url) as reader, ThreadPoolExecutor() as pool:
-        commit = pool.submit(server.run, "BEGIN", "ALTER TABLE t ADD c int", "INSERT INTO t VALUES (1, 1)", "COMMIT")
-        result = until(lambda: reader.execute("TABLE t", prepare=False), lambda result: len(result.description) == 2)
+        commit = pool.submit(
+            server.run,
+            "BEGIN",
+            "ALTER TABLE t ADD c int",
+            "INSERT INTO t VALUES (1, 1)",
+            "COMMIT",
+        )
+        result = until(
+            lambda: reader.execute("TABLE t", prepare=False),
+            lambda result: len(result.description) == 2,
+        )
         assert result.fetchall() == [(1, 1)]
         commit.result()
 
@@ -25,8 +34,14 @@ def test_a_rollback_discards_its_rows_although_a_shard_is_slow_to_stop(tmp_path)
     fail_points = "actors_operator@2=error(3);actors_barrier@2=sleep(200);actors_operator@3=sleep(33000)"
     server = Server(tmp_path, EDDYLINE_PARALLELISM="2", EDDYLINE_FAILPOINTS=fail_points)
     tables = ["t", "failing", "slow"]
-    server.run("SET streaming_parallelism = 1", *(f"CREATE TABLE {table} (v int PRIMARY KEY)" for table in tables))
-    with connect(server.url) as writer, pytest.raises(psycopg.errors.SerializationFailure):
+    server.run(
+        "SET streaming_parallelism = 1",
+        *(f"CREATE TABLE {table} (v int PRIMARY KEY)" for table in tables),
+    )
+    with (
+        connect(server.url) as writer,
+        pytest.raises(psycopg.errors.SerializationFailure),
+    ):
         writer.execute("; ".join(f"INSERT INTO {table} VALUES (1)" for table in tables))
     server.run("INSERT INTO t VALUES (2)")
     assert [server.rows(f"TABLE {table}") for table in tables] == [[("2",)], [], []]

@@ -1,4 +1,6 @@
-"""Concurrent sessions have the results that they have in PostgreSQL. Every test runs on both, except where the design differs."""
+"""Concurrent sessions have the results that they have in PostgreSQL. Every test runs on
+both, except where the design differs.
+"""
 
 import contextlib
 from concurrent.futures import ThreadPoolExecutor
@@ -17,15 +19,39 @@ WRITES = {
 }
 # A statement, its result once the row (3, 10) is committed, and a check.
 DDL = {
-    "ADD COLUMN": ("ALTER TABLE t ADD c int NOT NULL DEFAULT 5", "", "SELECT c FROM t => 5, 5, 5"),
-    "TYPE": ("ALTER TABLE t ALTER v TYPE bigint USING v + 1", "", "TABLE t => 1 11, 2 21, 3 11"),
-    "RENAME": ("ALTER TABLE t RENAME TO renamed", "", "SELECT id FROM renamed => 1, 2, 3"),
+    "ADD COLUMN": (
+        "ALTER TABLE t ADD c int NOT NULL DEFAULT 5",
+        "",
+        "SELECT c FROM t => 5, 5, 5",
+    ),
+    "TYPE": (
+        "ALTER TABLE t ALTER v TYPE bigint USING v + 1",
+        "",
+        "TABLE t => 1 11, 2 21, 3 11",
+    ),
+    "RENAME": (
+        "ALTER TABLE t RENAME TO renamed",
+        "",
+        "SELECT id FROM renamed => 1, 2, 3",
+    ),
     "TRUNCATE": ("TRUNCATE t", "", "TABLE t => no rows"),
     "DROP": ("DROP TABLE t", "", "TABLE t => error 42P01"),
-    "CHECK": ("ALTER TABLE t ADD CHECK (id < 3)", "=> error 23514", "SELECT id FROM t => 1, 2, 3"),
-    "UNIQUE": ("CREATE UNIQUE INDEX ON t (v)", "=> error 23505", "SELECT id FROM t => 1, 2, 3"),
+    "CHECK": (
+        "ALTER TABLE t ADD CHECK (id < 3)",
+        "=> error 23514",
+        "SELECT id FROM t => 1, 2, 3",
+    ),
+    "UNIQUE": (
+        "CREATE UNIQUE INDEX ON t (v)",
+        "=> error 23505",
+        "SELECT id FROM t => 1, 2, 3",
+    ),
 }
-eddyline_only = pytest.mark.parametrize("system", [pytest.param("eddyline", marks=pytest.mark.cluster_sample)], indirect=True)
+eddyline_only = pytest.mark.parametrize(
+    "system",
+    [pytest.param("eddyline", marks=pytest.mark.cluster_sample)],
+    indirect=True,
+)
 
 
 @pytest.fixture(scope="module")
@@ -36,14 +62,18 @@ def eddyline_server(tmp_path_factory, request):
     return server
 
 
-@pytest.fixture(params=["postgres", pytest.param("eddyline", marks=pytest.mark.cluster_sample)])
+@pytest.fixture(
+    params=["postgres", pytest.param("eddyline", marks=pytest.mark.cluster_sample)]
+)
 def system(request):
     return request.param
 
 
 @pytest.fixture
 def sessions(request, system):
-    with contextlib.closing(Sessions(request.getfixturevalue(f"{system}_server").url)) as opened:
+    with contextlib.closing(
+        Sessions(request.getfixturevalue(f"{system}_server").url)
+    ) as opened:
         yield opened
 
 
@@ -74,7 +104,14 @@ def test_asynchronous_commit_is_visible(sessions, step):
         {step}""")
 
 
-@pytest.mark.parametrize("lock", ["SELECT pg_advisory_xact_lock(1)", "LOCK TABLE t", "SELECT 1 FROM t WHERE id = 2 FOR UPDATE"])
+@pytest.mark.parametrize(
+    "lock",
+    [
+        "SELECT pg_advisory_xact_lock(1)",
+        "LOCK TABLE t",
+        "SELECT 1 FROM t WHERE id = 2 FOR UPDATE",
+    ],
+)
 def test_asynchronous_commit_precedes_the_release_of_locks(sessions, lock):
     def increment(connection):
         connection.execute("SET synchronous_commit = off")
@@ -95,7 +132,10 @@ def test_asynchronous_commit_precedes_its_notification(sessions):
         a: SET synchronous_commit = off; TABLE t
         b: LISTEN changed""")
     for value in range(20):
-        writer = sessions.pool.submit(sessions["a"].execute, f"BEGIN; UPDATE t SET v = {value}; NOTIFY changed; COMMIT")
+        writer = sessions.pool.submit(
+            sessions["a"].execute,
+            f"BEGIN; UPDATE t SET v = {value}; NOTIFY changed; COMMIT",
+        )
         try:
             assert list(sessions["b"].notifies(timeout=TIMEOUT, stop_after=1))
             sessions.step(f"b: SELECT v FROM t WHERE id = 1 => {value}")
@@ -219,7 +259,14 @@ def test_ddl_waits_for_ddl_until_its_lock_timeout(sessions):
 
 
 @eddyline_only
-@pytest.mark.parametrize("statement", ["LOCK TABLE t", "UPDATE t SET v = 0", *(statement for statement, _, _ in DDL.values())])
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "LOCK TABLE t",
+        "UPDATE t SET v = 0",
+        *(statement for statement, _, _ in DDL.values()),
+    ],
+)
 def test_readers_are_never_blocked(sessions, statement):
     sessions.run(f"""
         a: BEGIN; {statement}
@@ -233,8 +280,14 @@ def test_readers_are_never_blocked(sessions, statement):
     ("ddl", "rows"),
     [
         ("ALTER TABLE fresh ADD z int DEFAULT 4", "1 4"),
-        ("ALTER TABLE fresh ADD z int DEFAULT 4; INSERT INTO fresh VALUES (2, 5); ALTER TABLE fresh ADD y int DEFAULT 6", "1 4 6, 2 5 6"),
-        ("ALTER TABLE fresh ADD z int; UPDATE fresh SET z = 4; ALTER TABLE fresh DROP id", "4"),
+        (
+            "ALTER TABLE fresh ADD z int DEFAULT 4; INSERT INTO fresh VALUES (2, 5); ALTER TABLE fresh ADD y int DEFAULT 6",
+            "1 4 6, 2 5 6",
+        ),
+        (
+            "ALTER TABLE fresh ADD z int; UPDATE fresh SET z = 4; ALTER TABLE fresh DROP id",
+            "4",
+        ),
         ("ALTER TABLE fresh ALTER id TYPE bigint USING id + 1", "2"),
         ("TRUNCATE fresh; INSERT INTO fresh VALUES (2)", "2"),
     ],
@@ -345,7 +398,16 @@ def test_foreign_key_to_a_unique_column_locks_the_row(sessions):
         a: SELECT id FROM t FOR UPDATE NOWAIT => error 55P03""")
 
 
-@pytest.mark.parametrize("statement", [*(f"SELECT id FROM t FOR {mode}" for mode in ("KEY SHARE", "SHARE", "NO KEY UPDATE")), "UPDATE t SET v = 0"])
+@pytest.mark.parametrize(
+    "statement",
+    [
+        *(
+            f"SELECT id FROM t FOR {mode}"
+            for mode in ("KEY SHARE", "SHARE", "NO KEY UPDATE")
+        ),
+        "UPDATE t SET v = 0",
+    ],
+)
 def test_foreign_key_admits_weaker_locks(sessions, statement):
     sessions.run(f"""
         b: BEGIN; INSERT INTO child VALUES (1)
@@ -355,11 +417,16 @@ def test_foreign_key_admits_weaker_locks(sessions, statement):
         a: TABLE child => 1, 2""")
 
 
-@pytest.mark.parametrize(("held", "compatible"), [("KEY SHARE", 3), ("SHARE", 2), ("NO KEY UPDATE", 1), ("UPDATE", 0)])
+@pytest.mark.parametrize(
+    ("held", "compatible"),
+    [("KEY SHARE", 3), ("SHARE", 2), ("NO KEY UPDATE", 1), ("UPDATE", 0)],
+)
 def test_row_lock_modes_conflict(sessions, held, compatible):
     sessions.run(f"a: BEGIN; SELECT id FROM t WHERE id = 1 FOR {held}")
     for strength, mode in enumerate(["KEY SHARE", "SHARE", "NO KEY UPDATE", "UPDATE"]):
-        sessions.step(f"b: SELECT id FROM t WHERE id = 1 FOR {mode} NOWAIT => {1 if strength < compatible else 'error 55P03'}")
+        sessions.step(
+            f"b: SELECT id FROM t WHERE id = 1 FOR {mode} NOWAIT => {1 if strength < compatible else 'error 55P03'}"
+        )
 
 
 @pytest.mark.parametrize(
@@ -389,7 +456,10 @@ def test_key_share_holder_updates_while_a_delete_waits(sessions):
         b: ... => 7""")
 
 
-@pytest.mark.parametrize(("held", "value"), [("SELECT id FROM t WHERE id = 1 FOR KEY SHARE", 9), ("DROP INDEX by_v", 2)])
+@pytest.mark.parametrize(
+    ("held", "value"),
+    [("SELECT id FROM t WHERE id = 1 FOR KEY SHARE", 9), ("DROP INDEX by_v", 2)],
+)
 def test_update_of_a_unique_key_waits(sessions, held, value):
     sessions.run(f"""
         a: UPDATE t SET v = id
@@ -400,7 +470,14 @@ def test_update_of_a_unique_key_waits(sessions, held, value):
         b: ... => {value}""")
 
 
-@pytest.mark.parametrize("clauses", ["FOR UPDATE SKIP LOCKED LIMIT 1", "LIMIT 1 FOR UPDATE SKIP LOCKED", "FOR UPDATE OF t SKIP LOCKED OFFSET 0 FETCH FIRST ROW ONLY"])
+@pytest.mark.parametrize(
+    "clauses",
+    [
+        "FOR UPDATE SKIP LOCKED LIMIT 1",
+        "LIMIT 1 FOR UPDATE SKIP LOCKED",
+        "FOR UPDATE OF t SKIP LOCKED OFFSET 0 FETCH FIRST ROW ONLY",
+    ],
+)
 def test_locking_clause_precedes_or_follows_limit(sessions, clauses):
     sessions.run(f"""
         a: BEGIN
@@ -408,7 +485,9 @@ def test_locking_clause_precedes_or_follows_limit(sessions, clauses):
         b: SELECT id FROM t ORDER BY id {clauses} => 2""")
 
 
-@pytest.mark.parametrize(("end", "result"), [("COMMIT", "error 40001"), ("ROLLBACK", "1")])
+@pytest.mark.parametrize(
+    ("end", "result"), [("COMMIT", "error 40001"), ("ROLLBACK", "1")]
+)
 def test_version_conflict_prevents_a_double_booking(sessions, end, result):
     sessions.run(f"""
         a: BEGIN ISOLATION LEVEL REPEATABLE READ; UPDATE t SET id = id WHERE id = 1
@@ -421,13 +500,31 @@ def test_version_conflict_prevents_a_double_booking(sessions, end, result):
 @pytest.mark.parametrize(
     ("change", "reversal", "statement"),
     [
-        ("UPDATE t SET v = 11", "UPDATE t SET v = 10", "UPDATE t SET v = 12 WHERE id = 1"),
-        ("UPDATE t SET v = 11", "UPDATE t SET v = 10", "SELECT id FROM t WHERE id = 1 FOR UPDATE"),
-        ("BEGIN; UPDATE t SET v = 11", "UPDATE t SET v = 10; COMMIT", "DELETE FROM t WHERE id = 1"),
-        ("DELETE FROM t", "INSERT INTO t VALUES (1, 10)", "INSERT INTO t VALUES (1, 0) ON CONFLICT (id) DO UPDATE SET v = 0"),
+        (
+            "UPDATE t SET v = 11",
+            "UPDATE t SET v = 10",
+            "UPDATE t SET v = 12 WHERE id = 1",
+        ),
+        (
+            "UPDATE t SET v = 11",
+            "UPDATE t SET v = 10",
+            "SELECT id FROM t WHERE id = 1 FOR UPDATE",
+        ),
+        (
+            "BEGIN; UPDATE t SET v = 11",
+            "UPDATE t SET v = 10; COMMIT",
+            "DELETE FROM t WHERE id = 1",
+        ),
+        (
+            "DELETE FROM t",
+            "INSERT INTO t VALUES (1, 10)",
+            "INSERT INTO t VALUES (1, 0) ON CONFLICT (id) DO UPDATE SET v = 0",
+        ),
     ],
 )
-def test_version_conflict_follows_a_reversed_change(sessions, change, reversal, statement):
+def test_version_conflict_follows_a_reversed_change(
+    sessions, change, reversal, statement
+):
     sessions.run(f"""
         a: BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE t
         b: {change}
@@ -445,7 +542,9 @@ def test_version_conflict_needs_a_write_to_the_same_row(sessions):
 
 @pytest.mark.parametrize("rows", [100, 10_050])
 def test_load_waits_for_row_locks(sessions, system, rows):
-    replace = " ON CONFLICT (id) DO UPDATE SET v = excluded.v" if system == "postgres" else ""
+    replace = (
+        " ON CONFLICT (id) DO UPDATE SET v = excluded.v" if system == "postgres" else ""
+    )
     sessions.run(f"""
         b: BEGIN; UPDATE t SET v = v + 1 WHERE id = 1
         a: INSERT INTO t SELECT n, 7 FROM generate_series(1, {rows}) n{replace} => waits
@@ -460,8 +559,14 @@ def test_load_waits_for_row_locks(sessions, system, rows):
     ("ddl", "check"),
     [
         ("ADD w int NOT NULL DEFAULT 4", "TABLE t => 1 10 4, 2 20 4"),
-        ("ADD w int DEFAULT 4; ALTER TABLE t ALTER w SET DEFAULT 5", "SELECT w FROM t WHERE id = 1 => 4"),
-        ("ADD w int DEFAULT 4; UPDATE t SET w = 5", "SELECT count(*) FROM t WHERE w = 4 => 2"),
+        (
+            "ADD w int DEFAULT 4; ALTER TABLE t ALTER w SET DEFAULT 5",
+            "SELECT w FROM t WHERE id = 1 => 4",
+        ),
+        (
+            "ADD w int DEFAULT 4; UPDATE t SET w = 5",
+            "SELECT count(*) FROM t WHERE w = 4 => 2",
+        ),
         ("DROP v; ALTER TABLE t ADD v int", "TABLE t => 1 None, 2 None"),
     ],
 )
@@ -472,11 +577,20 @@ def test_old_snapshot_reads_with_the_new_catalog(sessions, ddl, check):
         a: {check}""")
 
 
-@pytest.mark.parametrize("statement", ["DELETE FROM t WHERE id IN ({})", "MERGE INTO t USING ({}) s ON id = n WHEN MATCHED THEN DELETE"])
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "DELETE FROM t WHERE id IN ({})",
+        "MERGE INTO t USING ({}) s ON id = n WHEN MATCHED THEN DELETE",
+    ],
+)
 @pytest.mark.parametrize(
     ("kind", "change"),
     [
-        ("TABLE", "ALTER TABLE picked RENAME TO replaced; CREATE TABLE picked AS SELECT 2 AS n"),
+        (
+            "TABLE",
+            "ALTER TABLE picked RENAME TO replaced; CREATE TABLE picked AS SELECT 2 AS n",
+        ),
         ("TABLE", "ALTER TABLE picked DROP n; ALTER TABLE picked ADD n int DEFAULT 2"),
         ("VIEW", "CREATE OR REPLACE VIEW picked AS SELECT 0 AS other, 2 AS n"),
     ],
@@ -493,9 +607,18 @@ def test_waiting_write_binds_what_it_reads(sessions, statement, kind, change):
 
 @pytest.mark.parametrize(
     ("statement", "with_index", "without"),
-    [("INSERT INTO t VALUES (3, 10) ON CONFLICT DO NOTHING RETURNING id", "no rows", "3"), ("UPDATE t SET v = v WHERE v = 10 RETURNING id", "1", "1")],
+    [
+        (
+            "INSERT INTO t VALUES (3, 10) ON CONFLICT DO NOTHING RETURNING id",
+            "no rows",
+            "3",
+        ),
+        ("UPDATE t SET v = v WHERE v = 10 RETURNING id", "1", "1"),
+    ],
 )
-def test_waiting_write_binds_to_the_current_indexes(sessions, statement, with_index, without):
+def test_waiting_write_binds_to_the_current_indexes(
+    sessions, statement, with_index, without
+):
     sessions.run(f"""
         a: BEGIN; CREATE UNIQUE INDEX by_v ON t (v)
         b: {statement} => waits
@@ -509,7 +632,13 @@ def test_waiting_write_binds_to_the_current_indexes(sessions, statement, with_in
         c: ... => 2""")
 
 
-@pytest.mark.parametrize("waiting", ["SELECT id FROM t WHERE id = 1 FOR UPDATE", "DELETE FROM t WHERE id = 1 RETURNING id"])
+@pytest.mark.parametrize(
+    "waiting",
+    [
+        "SELECT id FROM t WHERE id = 1 FOR UPDATE",
+        "DELETE FROM t WHERE id = 1 RETURNING id",
+    ],
+)
 def test_referencing_transaction_locks_the_parent_before_its_waiter(sessions, waiting):
     sessions.run(f"""
         a: BEGIN; INSERT INTO child VALUES (1)
@@ -527,8 +656,13 @@ def test_ordered_locking_does_not_deadlock(sessions, order, first, second):
         b: ... => 3, 4""")
 
 
-@pytest.mark.parametrize(("change", "result"), [("UPDATE t SET v = 0", "10"), ("DELETE FROM t", "error 40001")])
-def test_key_share_in_a_snapshot_conflicts_only_with_a_removal(sessions, change, result):
+@pytest.mark.parametrize(
+    ("change", "result"),
+    [("UPDATE t SET v = 0", "10"), ("DELETE FROM t", "error 40001")],
+)
+def test_key_share_in_a_snapshot_conflicts_only_with_a_removal(
+    sessions, change, result
+):
     sessions.run(f"""
         a: BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE t
         b: {change}

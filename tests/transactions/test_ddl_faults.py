@@ -1,4 +1,6 @@
-"""A failure or a kill at any step of a catalog change leaves everything as before or as after. `DDL_SEEDS=from:to` chooses the runs."""
+"""A failure or a kill at any step of a catalog change leaves everything as before or as
+after. `DDL_SEEDS=from:to` chooses the runs.
+"""
 
 import os
 import random
@@ -63,7 +65,19 @@ CHANGES = [
     "BEGIN; ALTER TABLE c RENAME TO old; CREATE TABLE c AS SELECT id FROM old; CREATE MATERIALIZED VIEW n AS SELECT count(*) FROM c; COMMIT",
 ]
 
-STEPS = [f"transaction.step@{step}" for step in ("statement", "staging", "reserving", "load", "rows of new tables", "commit", "rows", "catalog")]
+STEPS = [
+    f"transaction.step@{step}"
+    for step in (
+        "statement",
+        "staging",
+        "reserving",
+        "load",
+        "rows of new tables",
+        "commit",
+        "rows",
+        "catalog",
+    )
+]
 META = ["meta.before_write", "meta.log_appended", "meta.after_write"]
 
 CATALOG = [
@@ -80,8 +94,14 @@ CATALOG = [
 
 def everything(connection):
     connection.execute("FLUSH")
-    relations = texts(connection, "SELECT oid::regclass FROM pg_class WHERE relkind IN ('r', 'm', 'v') AND oid >= 16384")
-    return {query: sorted(texts(connection, query), key=repr) for query in CATALOG + [f"TABLE {name}" for (name,) in relations]}
+    relations = texts(
+        connection,
+        "SELECT oid::regclass FROM pg_class WHERE relkind IN ('r', 'm', 'v') AND oid >= 16384",
+    )
+    return {
+        query: sorted(texts(connection, query), key=repr)
+        for query in CATALOG + [f"TABLE {name}" for (name,) in relations]
+    }
 
 
 def jobs(connection):
@@ -114,18 +134,37 @@ def prepared(tmp_path_factory):
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_change_is_whole_or_absent(seed, prepared, tmp_path):
-    (folder, states), chance, change = prepared, random.Random(seed), CHANGES[seed % len(CHANGES)]
+    (folder, states), chance, change = (
+        prepared,
+        random.Random(seed),
+        CHANGES[seed % len(CHANGES)],
+    )
     if change not in states:
         server = Server(shutil.copytree(folder, tmp_path / "undisturbed"))
         start = time.monotonic()
         server.run(change)
-        states[change] = (time.monotonic() - start, everything(server.connection), jobs(server.connection))
+        states[change] = (
+            time.monotonic() - start,
+            everything(server.connection),
+            jobs(server.connection),
+        )
         server.kill()
     before, (seconds, after, jobs_after) = states[None], states[change]
     assert before != after
     # A start writes to the meta log too, so the points there are counted from a random hit.
-    faults = [f"{step}={action}" for step in STEPS for action in ("error(1)", f"exit({chance.randint(1, 2)})")]
-    fault = chance.choice([chance.choice(faults), chance.choice(faults), f"{chance.choice(META)}=exit({chance.randint(3, 14)})", None])
+    faults = [
+        f"{step}={action}"
+        for step in STEPS
+        for action in ("error(1)", f"exit({chance.randint(1, 2)})")
+    ]
+    fault = chance.choice(
+        [
+            chance.choice(faults),
+            chance.choice(faults),
+            f"{chance.choice(META)}=exit({chance.randint(3, 14)})",
+            None,
+        ]
+    )
     data = shutil.copytree(folder, tmp_path / "data")
     try:
         server = Server(data, **({"EDDYLINE_FAILPOINTS": fault} if fault else {}))
@@ -139,7 +178,10 @@ def test_a_change_is_whole_or_absent(seed, prepared, tmp_path):
             server.process.wait()
         if fault and "error" in fault:
             server.run("ROLLBACK")
-            assert settled(server.url) == (before if failure else after), (change, fault)
+            assert settled(server.url) == (before if failure else after), (
+                change,
+                fault,
+            )
         server.variables = {}
         server.restart()
         found = settled(server.url)
@@ -157,7 +199,9 @@ def test_a_lost_node_leaves_a_change_whole_or_absent(cluster):
     chance = random.Random(SEEDS.start)
     for number in range(max(4, len(SEEDS) // 25)):
         victim = chance.choice(list(cluster.ports))
-        change = chance.choice([change for change in CHANGES if "DATABASE" not in change])
+        change = chance.choice(
+            [change for change in CHANGES if "DATABASE" not in change]
+        )
         states = []
         for name in (f"whole{number}", f"hit{number}"):
             settled(cluster.urls[0])
@@ -165,10 +209,16 @@ def test_a_lost_node_leaves_a_change_whole_or_absent(cluster):
             with connect(cluster.urls[0]) as connection:
                 connection.execute(f"CREATE DATABASE {name}")
             with connect(url) as connection:
-                connection.execute(SETUP if number == 0 and not states else SETUP.replace("CREATE ROLE ann;", ""))
+                connection.execute(
+                    SETUP
+                    if number == 0 and not states
+                    else SETUP.replace("CREATE ROLE ann;", "")
+                )
                 before, start = everything(connection), time.monotonic()
                 if states:
-                    killer = threading.Timer(chance.uniform(0, states[0]), cluster.restart, [victim])
+                    killer = threading.Timer(
+                        chance.uniform(0, states[0]), cluster.restart, [victim]
+                    )
                     killer.start()
                     failure = state(connection, change)
                     killer.join()
@@ -176,16 +226,30 @@ def test_a_lost_node_leaves_a_change_whole_or_absent(cluster):
                     connection.execute(change)
                     states = [time.monotonic() - start, everything(connection)]
         found = settled(url)
-        known = [{query: rows for query, rows in one.items() if "pg_database" not in query} for one in (found, before, states[1])]
-        assert known[0] == known[2] or (failure and known[0] == known[1]), (change, victim, failure)
+        known = [
+            {query: rows for query, rows in one.items() if "pg_database" not in query}
+            for one in (found, before, states[1])
+        ]
+        assert known[0] == known[2] or (failure and known[0] == known[1]), (
+            change,
+            victim,
+            failure,
+        )
         with connect(cluster.urls[0]) as connection:
             for name in (f"whole{number}", f"hit{number}"):
                 connection.execute(f"DROP DATABASE {name} WITH (FORCE)")
 
 
 def test_ddl_waits_for_a_writer_while_the_table_restarts(tmp_path):
-    cluster = Cluster(tmp_path, ("meta-0", "compute-0", "frontend-0"), EDDYLINE_FAILPOINTS="locks.wait=error(2)")
-    with connect(cluster.urls[0]) as writer, connect(cluster.urls[0], options="-c lock_timeout=1s") as other:
+    cluster = Cluster(
+        tmp_path,
+        ("meta-0", "compute-0", "frontend-0"),
+        EDDYLINE_FAILPOINTS="locks.wait=error(2)",
+    )
+    with (
+        connect(cluster.urls[0]) as writer,
+        connect(cluster.urls[0], options="-c lock_timeout=1s") as other,
+    ):
         writer.execute("CREATE TABLE t (k int PRIMARY KEY)")
         writer.execute("BEGIN; INSERT INTO t VALUES (1)")
         assert state(other, "ALTER TABLE t RENAME TO old") == "55P03"

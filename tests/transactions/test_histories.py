@@ -1,7 +1,9 @@
-"""Concurrent transactions under kills, checked for the anomalies that their isolation level forbids. `HISTORY_SECONDS` is the length of a run.
+"""Concurrent transactions under kills, checked for the anomalies that their isolation
+level forbids. `HISTORY_SECONDS` is the length of a run.
 
-Each transaction reads lists and appends unique numbers to them. The final lists give the order of versions, and so the dependencies
-between transactions (Adya, 1999): write-write, write-read and read-write.
+Each transaction reads lists and appends unique numbers to them. The final lists give
+the order of versions, and so the dependencies between transactions (Adya, 1999):
+write-write, write-read and read-write.
 """
 
 import graphlib
@@ -21,13 +23,20 @@ from harness import connect, state, until
 SECONDS = float(os.environ.get("HISTORY_SECONDS", "8"))
 KEYS = 6
 VICTIMS = ("frontend-1", "compute-0", "meta-0", "frontend-0", "meta-1", "meta-2")
-ALLOWED = {"READ COMMITTED": {"read skew or lost update", "write skew"}, "REPEATABLE READ": {"write skew"}, "SERIALIZABLE": set()}
+ALLOWED = {
+    "READ COMMITTED": {"read skew or lost update", "write skew"},
+    "REPEATABLE READ": {"write skew"},
+    "SERIALIZABLE": set(),
+}
 DDL_SHARE = 0.1
 # None of these changes a list. Each statement is a transaction.
 DDL = [
     ["ALTER TABLE {t} ADD c{n} int NOT NULL DEFAULT 4", "ALTER TABLE {t} DROP c{n}"],
     ["CREATE INDEX i{n} ON {t} ((k + 1))", "DROP INDEX i{n}"],
-    ["ALTER TABLE {t} ADD CONSTRAINT c{n} CHECK (k >= 0)", "ALTER TABLE {t} DROP CONSTRAINT c{n}"],
+    [
+        "ALTER TABLE {t} ADD CONSTRAINT c{n} CHECK (k >= 0)",
+        "ALTER TABLE {t} DROP CONSTRAINT c{n}",
+    ],
 ]
 # Only for READ COMMITTED: as in PostgreSQL, the new table is empty in an older snapshot.
 TABLE_SWAP = """ALTER TABLE {t} RENAME TO old{n}; CREATE TABLE {t} (k int PRIMARY KEY, v int[]);
@@ -42,7 +51,9 @@ def clients(cluster, work, count=6, victims=VICTIMS):
         chance = random.Random(number)
         while time.monotonic() < end:
             try:
-                with connect(cluster.urls[number % 2], options="-c lock_timeout=3s") as connection:
+                with connect(
+                    cluster.urls[number % 2], options="-c lock_timeout=3s"
+                ) as connection:
                     while time.monotonic() < end and not connection.broken:
                         work(connection, chance)
             except psycopg.Error:
@@ -56,7 +67,10 @@ def clients(cluster, work, count=6, victims=VICTIMS):
             cluster.restart(victim)
 
     with ThreadPoolExecutor(count + 1) as pool:
-        for done in [pool.submit(kills), *(pool.submit(client, number) for number in range(count))]:
+        for done in [
+            pool.submit(kills),
+            *(pool.submit(client, number) for number in range(count)),
+        ]:
             done.result()
     connection = connect(cluster.urls[0])
     until(lambda: state(connection, "FLUSH"), None)
@@ -78,8 +92,16 @@ def has_cycle(edges):
 def anomalies(history, final):
     """`history`: for each transaction its outcome (None: unknown), appends and reads."""
     found, stored = set(), {number for numbers in final.values() for number in numbers}
-    writer = {number: at for at, (_, appends, _) in enumerate(history) for _, number in appends}
-    dependencies = [(writer[a], writer[b]) for numbers in final.values() for a, b in itertools.pairwise(numbers)]
+    writer = {
+        number: at
+        for at, (_, appends, _) in enumerate(history)
+        for _, number in appends
+    }
+    dependencies = [
+        (writer[a], writer[b])
+        for numbers in final.values()
+        for a, b in itertools.pairwise(numbers)
+    ]
     overwritten = []
     for at, (committed, appends, reads) in enumerate(history):
         applied = {number in stored for _, number in appends}
@@ -89,28 +111,55 @@ def anomalies(history, final):
             seen = [number for number in seen if writer[number] != at]
             if seen != final[key][: len(seen)]:
                 found.add("dirty read")
-            elif seen and any(k == key and n > seen[-1] for k, n in history[writer[seen[-1]]][1]):
+            elif seen and any(
+                k == key and n > seen[-1] for k, n in history[writer[seen[-1]]][1]
+            ):
                 found.add("intermediate read")
             dependencies += [(writer[number], at) for number in seen[-1:]]
-            overwritten += [(at, writer[number]) for number in final[key][len(seen) :][:1] if writer[number] != at]
+            overwritten += [
+                (at, writer[number])
+                for number in final[key][len(seen) :][:1]
+                if writer[number] != at
+            ]
     # Snapshot isolation forbids every cycle without two read-write dependencies in a row.
-    starts = [((first, "commit"), (second, "start")) for first, second in dependencies if first != second]
+    starts = [
+        ((first, "commit"), (second, "start"))
+        for first, second in dependencies
+        if first != second
+    ]
     starts += [((at, "start"), (at, "commit")) for at in range(len(history))]
     starts += [((first, "start"), (second, "commit")) for first, second in overwritten]
-    cycles = {"circular flow": dependencies, "read skew or lost update": starts, "write skew": dependencies + overwritten}
+    cycles = {
+        "circular flow": dependencies,
+        "read skew or lost update": starts,
+        "write skew": dependencies + overwritten,
+    }
     return found | {name for name, edges in cycles.items() if has_cycle(edges)}
 
 
 def test_the_check_finds_each_anomaly():
-    assert anomalies([(True, [(0, 1)], [(1, [])]), (True, [(1, 2)], [(0, [])])], {0: [1], 1: [2]}) == {"write skew"}
-    assert "read skew or lost update" in anomalies([(True, [(0, 1)], [(0, [])]), (True, [(0, 2)], [(0, [])])], {0: [1, 2]})
-    assert anomalies([(False, [(0, 1)], []), (True, [], [(0, [1])])], {0: []}) == {"dirty read"}
-    assert anomalies([(None, [(0, 1), (1, 2)], [])], {0: [1], 1: []}) == {"lost or partial write"}
+    assert anomalies(
+        [(True, [(0, 1)], [(1, [])]), (True, [(1, 2)], [(0, [])])], {0: [1], 1: [2]}
+    ) == {"write skew"}
+    assert "read skew or lost update" in anomalies(
+        [(True, [(0, 1)], [(0, [])]), (True, [(0, 2)], [(0, [])])], {0: [1, 2]}
+    )
+    assert anomalies([(False, [(0, 1)], []), (True, [], [(0, [1])])], {0: []}) == {
+        "dirty read"
+    }
+    assert anomalies([(None, [(0, 1), (1, 2)], [])], {0: [1], 1: []}) == {
+        "lost or partial write"
+    }
 
 
 @pytest.mark.parametrize("level", ALLOWED)
 @pytest.mark.parametrize(
-    "events", ["kills", "asynchronous commits and DDL", pytest.param("kills and DDL", marks=pytest.mark.nightly)]
+    "events",
+    [
+        "kills",
+        "asynchronous commits and DDL",
+        pytest.param("kills and DDL", marks=pytest.mark.nightly),
+    ],
 )
 @pytest.mark.full
 def test_histories_have_no_anomaly_that_their_level_forbids(cluster, level, events):
@@ -120,23 +169,41 @@ def test_histories_have_no_anomaly_that_their_level_forbids(cluster, level, even
     with connect(cluster.urls[0]) as connection:
         for table in range(2):
             connection.execute(f"CREATE TABLE t{table} (k int PRIMARY KEY, v int[])")
-            connection.execute(f"INSERT INTO t{table} SELECT k, '{{}}' FROM generate_series({table}, {KEYS - 1}, 2) k")
+            connection.execute(
+                f"INSERT INTO t{table} SELECT k, '{{}}' FROM generate_series({table}, {KEYS - 1}, 2) k"
+            )
 
     def work(connection, chance):
         if "asynchronous" in events:
-            connection.execute(f"SET synchronous_commit = {chance.choice(['on', 'off', 'off'])}")
+            connection.execute(
+                f"SET synchronous_commit = {chance.choice(['on', 'off', 'off'])}"
+            )
         if "DDL" in events and chance.random() < DDL_SHARE:
             names = {"t": f"t{chance.randrange(2)}", "n": next(numbers)}
-            ddl_outcomes.extend([state(connection, statement.format(**names)) for statement in chance.choice(ddl)])
+            ddl_outcomes.extend(
+                [
+                    state(connection, statement.format(**names))
+                    for statement in chance.choice(ddl)
+                ]
+            )
         appends, reads, committed = [], [], False
         try:
             connection.execute(f"BEGIN ISOLATION LEVEL {level}")
             for key in sorted(chance.choices(range(KEYS), k=chance.randint(1, 4))):
                 if chance.random() < 0.4:
                     appends.append((key, next(numbers)))
-                    connection.execute(f"UPDATE t{key % 2} SET v = v || {appends[-1][1]} WHERE k = {key}")
+                    connection.execute(
+                        f"UPDATE t{key % 2} SET v = v || {appends[-1][1]} WHERE k = {key}"
+                    )
                 else:
-                    reads.append((key, connection.execute(f"SELECT v FROM t{key % 2} WHERE k = {key}").fetchone()[0]))
+                    reads.append(
+                        (
+                            key,
+                            connection.execute(
+                                f"SELECT v FROM t{key % 2} WHERE k = {key}"
+                            ).fetchone()[0],
+                        )
+                    )
             committed = None
             connection.execute("COMMIT")
             committed = True
@@ -148,9 +215,16 @@ def test_histories_have_no_anomaly_that_their_level_forbids(cluster, level, even
             history.append((committed, appends, reads))
 
     connection = clients(cluster, work, victims=VICTIMS if "kills" in events else ())
-    final = dict(connection.execute("SELECT k, v FROM t0 UNION ALL SELECT k, v FROM t1"))
-    found, commits = anomalies(history, final), sum(committed is True for committed, _, _ in history)
-    print(f"{level}: {commits} of {len(history)} transactions committed; found {found or 'nothing'}")
+    final = dict(
+        connection.execute("SELECT k, v FROM t0 UNION ALL SELECT k, v FROM t1")
+    )
+    found, commits = (
+        anomalies(history, final),
+        sum(committed is True for committed, _, _ in history),
+    )
+    print(
+        f"{level}: {commits} of {len(history)} transactions committed; found {found or 'nothing'}"
+    )
     assert found <= ALLOWED[level] and commits > 10
     if "DDL" in events:
         assert None in ddl_outcomes and "XX000" not in ddl_outcomes
@@ -158,20 +232,43 @@ def test_histories_have_no_anomaly_that_their_level_forbids(cluster, level, even
 
 def test_constraints_hold_on_several_frontends(cluster):
     with connect(cluster.urls[0]) as connection:
-        connection.execute("CREATE TABLE p (id int PRIMARY KEY, u int UNIQUE); CREATE UNIQUE INDEX ON p ((u % 7)) WHERE id > 4")
-        connection.execute("CREATE TABLE kept (id int PRIMARY KEY, p int REFERENCES p DEFERRABLE INITIALLY DEFERRED)")
-        connection.execute("CREATE TABLE gone (id int PRIMARY KEY, p int REFERENCES p ON DELETE CASCADE ON UPDATE CASCADE)")
-    statements = ["INSERT INTO p VALUES ({}, {}) ON CONFLICT (id) DO NOTHING", "UPDATE p SET u = {} WHERE id = {}", "DELETE FROM p WHERE id = {}"]
-    statements += ["INSERT INTO kept VALUES ({} % 3, {})", "INSERT INTO gone VALUES ({}, {})", "DELETE FROM kept WHERE id = {} % 3", "UPDATE p SET id = {} WHERE id = {}"]
+        connection.execute(
+            "CREATE TABLE p (id int PRIMARY KEY, u int UNIQUE); CREATE UNIQUE INDEX ON p ((u % 7)) WHERE id > 4"
+        )
+        connection.execute(
+            "CREATE TABLE kept (id int PRIMARY KEY, p int REFERENCES p DEFERRABLE INITIALLY DEFERRED)"
+        )
+        connection.execute(
+            "CREATE TABLE gone (id int PRIMARY KEY, p int REFERENCES p ON DELETE CASCADE ON UPDATE CASCADE)"
+        )
+    statements = [
+        "INSERT INTO p VALUES ({}, {}) ON CONFLICT (id) DO NOTHING",
+        "UPDATE p SET u = {} WHERE id = {}",
+        "DELETE FROM p WHERE id = {}",
+    ]
+    statements += [
+        "INSERT INTO kept VALUES ({} % 3, {})",
+        "INSERT INTO gone VALUES ({}, {})",
+        "DELETE FROM kept WHERE id = {} % 3",
+        "UPDATE p SET id = {} WHERE id = {}",
+    ]
     violations = """SELECT u FROM p GROUP BY u HAVING count(*) > 1 UNION ALL SELECT u % 7 FROM p WHERE id > 4 GROUP BY 1 HAVING count(*) > 1
         UNION ALL SELECT p FROM (TABLE kept UNION ALL TABLE gone) c WHERE p NOT IN (SELECT id FROM p)"""
     outcomes, seen = defaultdict(int), []
 
     def work(connection, chance):
-        chosen = [chance.choice(statements).format(chance.randrange(10), chance.randrange(10)) for _ in range(chance.randint(1, 2))]
+        chosen = [
+            chance.choice(statements).format(chance.randrange(10), chance.randrange(10))
+            for _ in range(chance.randint(1, 2))
+        ]
         outcomes[state(connection, "; ".join(chosen))] += 1
         seen.extend(connection.execute(violations))
 
     assert not clients(cluster, work).execute(violations).fetchall() + seen
     print(dict(outcomes))
-    assert outcomes[None] and outcomes["23505"] and outcomes["23503"] and not outcomes["XX000"]
+    assert (
+        outcomes[None]
+        and outcomes["23505"]
+        and outcomes["23503"]
+        and not outcomes["XX000"]
+    )

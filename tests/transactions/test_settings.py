@@ -16,7 +16,10 @@ LIFETIMES = [
     ([f"{SET_CONFIG}; SELECT missing"], "old"),
     ([f"{SET_CONFIG}, 1 / (20000 - n) FROM generate_series(1, 20000) n"], "old"),
     ([f"{SET_CONFIG}, set_config('role', 'missing', false)"], "old"),
-    (["SELECT set_config('application_name', 'local', true)", "BEGIN; SELECT 1"], "old"),
+    (
+        ["SELECT set_config('application_name', 'local', true)", "BEGIN; SELECT 1"],
+        "old",
+    ),
     (["BEGIN", "SELECT set_config('application_name', 'local', true)"], "local"),
     (["BEGIN", SET_CONFIG, "ROLLBACK"], "old"),
     ([f"{SET_LOCAL}; SELECT 1"], "old"),
@@ -35,9 +38,15 @@ def test_a_setting_lasts_as_long_as_its_scope(either):
         with connect(either.url, application_name="initial") as client:
             for statement in ["SET application_name = 'old'", *statements]:
                 state(client, statement)
-            shown = either.rows(f"SELECT application_name FROM pg_stat_activity WHERE pid = {client.info.backend_pid}")
-            assert client.info.parameter_status("application_name") == expected, statements
-            assert shown == texts(client, "SHOW application_name") == [(expected,)], statements
+            shown = either.rows(
+                f"SELECT application_name FROM pg_stat_activity WHERE pid = {client.info.backend_pid}"
+            )
+            assert client.info.parameter_status("application_name") == expected, (
+                statements
+            )
+            assert shown == texts(client, "SHOW application_name") == [(expected,)], (
+                statements
+            )
 
 
 @pytest.mark.parametrize("prepare_threshold", [None, 0], ids=["simple", "extended"])
@@ -66,28 +75,48 @@ def test_reset_all_keeps_the_role(either):
 def test_set_config_of_null_returns_the_default(either):
     with connect(either.url, application_name="initial") as client:
         client.execute(SET_CONFIG)
-        assert texts(client, "SELECT set_config('application_name', NULL, false)") == [("initial",)]
+        assert texts(client, "SELECT set_config('application_name', NULL, false)") == [
+            ("initial",)
+        ]
         assert texts(client, "SHOW application_name") == [("initial",)]
 
 
 def test_a_write_whose_set_config_fails_is_not_committed(either):
     either.run("CREATE TABLE t (v text)")
     for arguments in ["'role', 'missing'", "'missing', NULL"]:
-        assert state(either.connection, f"INSERT INTO t SELECT set_config({arguments}, false)")
+        assert state(
+            either.connection, f"INSERT INTO t SELECT set_config({arguments}, false)"
+        )
         assert either.rows("SELECT v FROM t") == []
 
 
 def test_set_config_applies_to_the_rest_of_a_request(server):
     server.run("CREATE SCHEMA tenant", "CREATE TABLE tenant.t AS SELECT 'found' AS k")
     for accept in ["application/json", "text/csv"]:
-        response = server.post("/v1/sql", "SELECT set_config('search_path', 'tenant', false); SELECT k FROM t", "text/plain", accept=accept)
+        response = server.post(
+            "/v1/sql",
+            "SELECT set_config('search_path', 'tenant', false); SELECT k FROM t",
+            "text/plain",
+            accept=accept,
+        )
         assert response.ok, response.text
         assert "found" in response.text
 
 
 def test_a_request_warns_of_a_local_setting_outside_a_transaction(server):
-    for statement in [SET_LOCAL, "SELECT set_config('application_name', 'local', true)"]:
+    for statement in [
+        SET_LOCAL,
+        "SELECT set_config('application_name', 'local', true)",
+    ]:
         body = f"{statement}; SELECT 1; SELECT 2"
         assert "25P01" in server.post("/v1/sql", body, "text/plain").text
-        assert "LOCAL" in server.post("/v1/sql", body, "text/plain", accept="text/csv").headers["x-warning"]
-        assert "25P01" not in server.post("/v1/sql", f"BEGIN; {body}; COMMIT", "text/plain").text
+        assert (
+            "LOCAL"
+            in server.post("/v1/sql", body, "text/plain", accept="text/csv").headers[
+                "x-warning"
+            ]
+        )
+        assert (
+            "25P01"
+            not in server.post("/v1/sql", f"BEGIN; {body}; COMMIT", "text/plain").text
+        )

@@ -1,4 +1,6 @@
-"""Slow expressions that a session evaluates inline hold up neither other sessions nor the heartbeats between nodes."""
+"""Slow expressions that a session evaluates inline hold up neither other sessions nor
+the heartbeats between nodes.
+"""
 
 from concurrent.futures import ThreadPoolExecutor
 
@@ -12,7 +14,9 @@ pytestmark = [pytest.mark.full, pytest.mark.cluster_full]
 SESSIONS = 3
 SLOW = r"length(regexp_replace(repeat(body, 300), '(x)', '\1y', 'g'))"
 # A much larger value would leave the lookup's direct path.
-LARGE_CALLS = ", ".join(f"length(to_tsvector(repeat('running dogs ', {200000 + n} * id)))" for n in range(5))
+LARGE_CALLS = ", ".join(
+    f"length(to_tsvector(repeat('running dogs ', {200000 + n} * id)))" for n in range(5)
+)
 STATEMENTS = {
     "check": "INSERT INTO checked SELECT 'xxxx' FROM generate_series(1, 3000)",
     "like": "SELECT repeat('a', 20000 * id) LIKE '%' || repeat('a_', 2000) || 'b%' FROM t WHERE id = 1",
@@ -30,7 +34,13 @@ STATEMENTS = {
 
 
 @pytest.mark.parametrize(
-    "kind", [kind if kind in ("check", "like", "translate") else pytest.param(kind, marks=pytest.mark.nightly) for kind in STATEMENTS]
+    "kind",
+    [
+        kind
+        if kind in ("check", "like", "translate")
+        else pytest.param(kind, marks=pytest.mark.nightly)
+        for kind in STATEMENTS
+    ],
 )
 def test_other_sessions_go_on(server, kind):
     server.run(
@@ -45,7 +55,13 @@ def test_other_sessions_go_on(server, kind):
     active = "SELECT count(*) FROM pg_stat_activity WHERE state = 'active' AND pid <> pg_backend_pid()"
     with ThreadPoolExecutor(SESSIONS) as pool, connect(server.url) as observer:
         running = [pool.submit(state, client, STATEMENTS[kind]) for client in clients]
-        until(lambda: observer.execute(active).fetchone()[0] == SESSIONS or any(one.done() for one in running), True)
+        until(
+            lambda: (
+                observer.execute(active).fetchone()[0] == SESSIONS
+                or any(one.done() for one in running)
+            ),
+            True,
+        )
         for _ in range(20):
             assert observer.execute("SELECT v FROM t WHERE id = 1").fetchone() == (0,)
         assert not any(one.done() for one in running)
@@ -55,19 +71,34 @@ def test_other_sessions_go_on(server, kind):
 
 
 def test_a_write_that_computes_past_its_timeout_is_not_committed(server):
-    server.run("CREATE TABLE t (id int PRIMARY KEY, body text, v int)", "INSERT INTO t VALUES (1, repeat('x', 500), 0)")
+    server.run(
+        "CREATE TABLE t (id int PRIMARY KEY, body text, v int)",
+        "INSERT INTO t VALUES (1, repeat('x', 500), 0)",
+    )
     with connect(server.url) as client:
         client.execute("SET statement_timeout = 5")
-        assert {state(client, f"UPDATE t SET v = {SLOW} WHERE id = 1") for _ in range(10)} == {"57014"}
+        assert {
+            state(client, f"UPDATE t SET v = {SLOW} WHERE id = 1") for _ in range(10)
+        } == {"57014"}
     assert server.connection.execute("SELECT v FROM t FOR UPDATE").fetchone() == (0,)
 
 
-@pytest.mark.parametrize("query", ["BEGIN; {}", "{}; SELECT 1"], ids=["explicit", "implicit"])
+@pytest.mark.parametrize(
+    "query", ["BEGIN; {}", "{}; SELECT 1"], ids=["explicit", "implicit"]
+)
 def test_a_write_that_computes_past_its_timeout_fails_its_transaction(server, query):
     server.run(f"CREATE TABLE checked (body text CHECK ({SLOW} > 0))")
     with connect(server.url) as client:
         client.execute("SET statement_timeout = 100")
         for _ in range(3):
-            assert state(client, query.format("INSERT INTO checked VALUES (repeat('x', 12000))")) == "57014"
+            assert (
+                state(
+                    client,
+                    query.format("INSERT INTO checked VALUES (repeat('x', 12000))"),
+                )
+                == "57014"
+            )
             client.execute("COMMIT")
-    assert server.connection.execute("SELECT 1 FROM checked FOR UPDATE").fetchall() == []
+    assert (
+        server.connection.execute("SELECT 1 FROM checked FOR UPDATE").fetchall() == []
+    )

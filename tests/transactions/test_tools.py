@@ -12,7 +12,15 @@ from harness import connect, new_database, texts
 
 
 def tool(*command, cwd=None, given=None, **variables):
-    done = subprocess.run(command, cwd=cwd, input=given, env=os.environ | variables, capture_output=True, text=True, check=False)
+    done = subprocess.run(
+        command,
+        cwd=cwd,
+        input=given,
+        env=os.environ | variables,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
     assert done.returncode == 0, done.stdout[-3000:] + done.stderr[-3000:]
     return done.stdout + done.stderr
 
@@ -31,12 +39,17 @@ class Post(models.Model):
     tags = models.ManyToManyField(Tag)
 """
 
-LATER_MODELS = MODELS.replace("max_length=20", "max_length=80").replace("PositiveIntegerField", "PositiveBigIntegerField") + """
+LATER_MODELS = (
+    MODELS.replace("max_length=20", "max_length=80").replace(
+        "PositiveIntegerField", "PositiveBigIntegerField"
+    )
+    + """
     data = models.JSONField(default=dict)
 
     class Meta:
         constraints = [models.UniqueConstraint(models.functions.Lower("title"), "author", name="one_title", condition=models.Q(votes__gte=0))]
 """
+)
 
 TESTS = """
 from django.contrib.auth.models import User
@@ -70,21 +83,46 @@ def test_django(server, tmp_path):
     tool(sys.executable, "-m", "django", "startproject", "site1", tmp_path)
 
     def manage(*arguments):
-        return tool(sys.executable, "manage.py", *arguments, cwd=tmp_path, DJANGO_SUPERUSER_PASSWORD="x")
+        return tool(
+            sys.executable,
+            "manage.py",
+            *arguments,
+            cwd=tmp_path,
+            DJANGO_SUPERUSER_PASSWORD="x",
+        )
 
     manage("startapp", "blog")
-    database = {"ENGINE": "django.db.backends.postgresql", "NAME": "dev", "USER": "root", "HOST": "127.0.0.1", "PORT": urllib.parse.urlsplit(server.url).port}
+    database = {
+        "ENGINE": "django.db.backends.postgresql",
+        "NAME": "dev",
+        "USER": "root",
+        "HOST": "127.0.0.1",
+        "PORT": urllib.parse.urlsplit(server.url).port,
+    }
     with open(tmp_path / "site1/settings.py", "a") as settings:
-        settings.write(f"DATABASES = {{'default': {database}}}\nINSTALLED_APPS += ['blog']\n")
+        settings.write(
+            f"DATABASES = {{'default': {database}}}\nINSTALLED_APPS += ['blog']\n"
+        )
     (tmp_path / "blog/tests.py").write_text(TESTS)
     for models in (MODELS, LATER_MODELS):
         (tmp_path / "blog/models.py").write_text(models)
         manage("makemigrations")
         manage("migrate")
         if models == MODELS:
-            manage("createsuperuser", "--noinput", "--username", "admin", "--email", "a@example.com")
-            server.run("INSERT INTO blog_post (author_id, title, votes) SELECT id, 'kept', 1 FROM auth_user")
-    assert server.rows("SELECT title, votes, data FROM blog_post") == [("kept", "1", "{}")]
+            manage(
+                "createsuperuser",
+                "--noinput",
+                "--username",
+                "admin",
+                "--email",
+                "a@example.com",
+            )
+            server.run(
+                "INSERT INTO blog_post (author_id, title, votes) SELECT id, 'kept', 1 FROM auth_user"
+            )
+    assert server.rows("SELECT title, votes, data FROM blog_post") == [
+        ("kept", "1", "{}")
+    ]
     assert "author = models.ForeignKey" in manage("inspectdb", "blog_post")
     assert "Ran 2 tests" in manage("test", "--noinput")
     manage("migrate", "blog", "zero")
@@ -124,28 +162,52 @@ def test_alembic(server, tmp_path):
 
     alembic("init", "migrations")
     settings, environment = tmp_path / "alembic.ini", tmp_path / "migrations/env.py"
-    settings.write_text(settings.read_text().replace("driver://user:pass@localhost/dbname", server.url.replace("postgres:", "postgresql+psycopg:")))
-    environment.write_text(environment.read_text().replace("target_metadata = None", SCHEMA))
+    settings.write_text(
+        settings.read_text().replace(
+            "driver://user:pass@localhost/dbname",
+            server.url.replace("postgres:", "postgresql+psycopg:"),
+        )
+    )
+    environment.write_text(
+        environment.read_text().replace("target_metadata = None", SCHEMA)
+    )
     alembic("revision", "--autogenerate", "--rev-id", "a")
     alembic("upgrade", "head")
     alembic("check")
     server.run("INSERT INTO account (name) VALUES ('ann')")
-    (tmp_path / "migrations/versions/b.py").write_text(REVISION.replace("type_=sa.String(50)", "type_=sa.String(1)"))
+    (tmp_path / "migrations/versions/b.py").write_text(
+        REVISION.replace("type_=sa.String(50)", "type_=sa.String(1)")
+    )
     with pytest.raises(AssertionError, match="too long"):
         alembic("upgrade", "head")
-    assert server.rows("SELECT version_num, (SELECT count(*) FROM pg_attribute WHERE attname = 'rank') FROM alembic_version") == [("a", "0")]
+    assert server.rows(
+        "SELECT version_num, (SELECT count(*) FROM pg_attribute WHERE attname = 'rank') FROM alembic_version"
+    ) == [("a", "0")]
     (tmp_path / "migrations/versions/b.py").write_text(REVISION)
     alembic("upgrade", "head")
     assert server.rows("SELECT name, rank FROM account") == [("ann", "1")]
     alembic("downgrade", "base")
-    assert server.rows("SELECT tablename FROM pg_tables WHERE schemaname = 'public'") == [("alembic_version",)]
+    assert server.rows(
+        "SELECT tablename FROM pg_tables WHERE schemaname = 'public'"
+    ) == [("alembic_version",)]
 
 
 def test_pgbench(server, postgres):
     tool(postgres.programs / "pgbench", "-i", "--foreign-keys", server.url)
-    tool(postgres.programs / "pgbench", "-c", "3", "-t", "20", "-M", "prepared", server.url)
+    tool(
+        postgres.programs / "pgbench",
+        "-c",
+        "3",
+        "-t",
+        "20",
+        "-M",
+        "prepared",
+        server.url,
+    )
     sums = "SELECT sum(abalance) FROM pgbench_accounts UNION SELECT sum(bbalance) FROM pgbench_branches UNION SELECT sum(delta) FROM pgbench_history"
-    assert len(server.rows(sums)) == 1 and server.rows("SELECT count(*) FROM pg_constraint") == [("8",)]
+    assert len(server.rows(sums)) == 1 and server.rows(
+        "SELECT count(*) FROM pg_constraint"
+    ) == [("8",)]
 
 
 def contents(url):
@@ -160,15 +222,26 @@ def contents(url):
         f"SELECT relname, indisunique, indkey, indoption, indpred IS NULL FROM pg_index JOIN pg_class c ON c.oid = indexrelid WHERE {own}",
     ]
     with connect(url) as connection:
-        relations = texts(connection, f"SELECT oid::regclass, relkind FROM pg_class WHERE {own} AND relkind IN ('r', 'v', 'm', 'S')")
-        queries += [f"SELECT {'last_value, is_called' if kind == 'S' else '*'} FROM {name}" for name, kind in relations]
+        relations = texts(
+            connection,
+            f"SELECT oid::regclass, relkind FROM pg_class WHERE {own} AND relkind IN ('r', 'v', 'm', 'S')",
+        )
+        queries += [
+            f"SELECT {'last_value, is_called' if kind == 'S' else '*'} FROM {name}"
+            for name, kind in relations
+        ]
         return {query: sorted(texts(connection, query), key=repr) for query in queries}
 
 
-@pytest.mark.parametrize(("origin", "target"), [("server", "server"), ("server", "postgres"), ("postgres", "server")])
+@pytest.mark.parametrize(
+    ("origin", "target"),
+    [("server", "server"), ("server", "postgres"), ("postgres", "server")],
+)
 def test_a_dump_restores(origin, target, server, postgres):
     servers = {"server": server, "postgres": postgres}
-    oracle, first, second = (new_database(one) for one in (postgres, servers[origin], servers[target]))
+    oracle, first, second = (
+        new_database(one) for one in (postgres, servers[origin], servers[target])
+    )
     psql = [postgres.programs / "psql", "-X", "-q", "-v", "ON_ERROR_STOP=1"]
     for url in (oracle, first):
         tool(*psql, url, given=(Path(__file__).parent / "dump.sql").read_text())
@@ -177,17 +250,34 @@ def test_a_dump_restores(origin, target, server, postgres):
 
 
 def test_one_table_is_dumped(server, postgres):
-    server.run("CREATE TABLE wanted AS SELECT 4711 AS a", "CREATE TABLE unwanted (a int)")
+    server.run(
+        "CREATE TABLE wanted AS SELECT 4711 AS a", "CREATE TABLE unwanted (a int)"
+    )
     dump = tool(postgres.programs / "pg_dump", "-t", "wanted", server.url)
     assert ("4711" in dump, "unwanted" in dump) == (True, False)
 
 
 def test_psql_describes_every_kind_of_object(server, postgres):
     psql = [postgres.programs / "psql", "-X", "-v", "ON_ERROR_STOP=1", server.url]
-    tool(*psql, given=(Path(__file__).parent / "dump.sql").read_text() + "CREATE ROLE a; CREATE ROLE b; GRANT a TO b; CREATE SOURCE feed (a int) WITH (connector = 'datagen');")
+    tool(
+        *psql,
+        given=(Path(__file__).parent / "dump.sql").read_text()
+        + "CREATE ROLE a; CREATE ROLE b; GRANT a TO b; CREATE SOURCE feed (a int) WITH (connector = 'datagen');",
+    )
     for command, expected in [
-        ("\\d+ people", ['"people_mail_key" UNIQUE CONSTRAINT, btree (mail)', "Check constraints:", 'TABLE "shop.orders" CONSTRAINT', "nextval('people_id_seq'"]),
-        ("\\d shop.lines", ["REFERENCES shop.orders(id) DEFERRABLE INITIALLY DEFERRED", "INCLUDE (n)"]),
+        (
+            "\\d+ people",
+            [
+                '"people_mail_key" UNIQUE CONSTRAINT, btree (mail)',
+                "Check constraints:",
+                'TABLE "shop.orders" CONSTRAINT',
+                "nextval('people_id_seq'",
+            ],
+        ),
+        (
+            "\\d shop.lines",
+            ["REFERENCES shop.orders(id) DEFERRABLE INITIALLY DEFERRED", "INCLUDE (n)"],
+        ),
         ("\\d people_lower", ["lower(mail)"]),
         ("\\d+ grown", ["twice(id)"]),
         ("\\d+ shop.sold", ["sold_pieces"]),
@@ -197,7 +287,29 @@ def test_psql_describes_every_kind_of_object(server, postgres):
         ("\\dT+", ["it's fine"]),
         ("\\df", ["twice"]),
         ("\\dp", ["=r/root"]),
-        *((f"\\{listing}", []) for listing in ("d+", "dt+", "di+", "dv+", "dm+", "ds+", "dn+", "l+", "dx", "dd", "ddp", "dD", "dE", "db", "dRp", "drds", "da", "dy")),
+        *(
+            (f"\\{listing}", [])
+            for listing in (
+                "d+",
+                "dt+",
+                "di+",
+                "dv+",
+                "dm+",
+                "ds+",
+                "dn+",
+                "l+",
+                "dx",
+                "dd",
+                "ddp",
+                "dD",
+                "dE",
+                "db",
+                "dRp",
+                "drds",
+                "da",
+                "dy",
+            )
+        ),
     ]:
         shown = tool(*psql, "-c", command)
         assert all(part in shown for part in expected), shown
