@@ -10,6 +10,7 @@
 mod canonical;
 mod decode;
 mod encode;
+mod ordered_bytes;
 mod sort;
 mod table;
 #[cfg(test)]

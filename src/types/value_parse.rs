@@ -22,8 +22,7 @@ pub fn parse_column(data_type: &DataType, texts: &[Option<&str>]) -> Result<Arra
     use DataType as T;
     macro_rules! primitive {
         ($t:ty, $parse:expr) => {{
-            let values =
-                texts.iter().map(|t| t.map($parse).transpose()).collect::<Result<Vec<_>>>()?;
+            let values = parse_each(texts, $parse)?;
             Arc::new(PrimitiveArray::<$t>::from_iter(values).with_data_type(data_type.clone()))
                 as ArrayRef
         }};
@@ -36,11 +35,7 @@ pub fn parse_column(data_type: &DataType, texts: &[Option<&str>]) -> Result<Arra
             Arc::new(StringViewArray::from_iter(texts.iter().copied()))
         }
         T::LargeUtf8 => Arc::new(LargeStringArray::from_iter(texts.iter().copied())),
-        T::Boolean => {
-            let values =
-                texts.iter().map(|t| t.map(parse_bool).transpose()).collect::<Result<Vec<_>>>()?;
-            Arc::new(BooleanArray::from(values))
-        }
+        T::Boolean => Arc::new(BooleanArray::from(parse_each(texts, parse_bool)?)),
         T::Int8 => primitive!(Int8Type, |t| parse_int(data_type, t)),
         T::Int16 => primitive!(Int16Type, |t| parse_int(data_type, t)),
         T::Int32 => primitive!(Int32Type, |t| parse_int(data_type, t)),
@@ -49,14 +44,7 @@ pub fn parse_column(data_type: &DataType, texts: &[Option<&str>]) -> Result<Arra
         T::UInt16 => primitive!(UInt16Type, |t| parse_int(data_type, t)),
         T::UInt32 => primitive!(UInt32Type, |t| parse_int(data_type, t)),
         T::UInt64 => primitive!(UInt64Type, |t| parse_int(data_type, t)),
-        T::Float32 => primitive!(Float32Type, |t| parse_float(data_type, t).and_then(|v| {
-            let narrow = v as f32;
-            if narrow.is_infinite() && v.is_finite() {
-                Err(out_of_range(data_type, t))
-            } else {
-                Ok(narrow)
-            }
-        })),
+        T::Float32 => primitive!(Float32Type, |t| parse_real(data_type, t)),
         T::Float64 => primitive!(Float64Type, |t| parse_float(data_type, t)),
         T::Date32 => primitive!(Date32Type, |t| parse_date(data_type, t)),
         T::Time64(TimeUnit::Microsecond) => {
@@ -73,40 +61,24 @@ pub fn parse_column(data_type: &DataType, texts: &[Option<&str>]) -> Result<Arra
         T::BinaryView => {
             numeric::collect(texts.iter().map(|t| t.map(Numeric::parse).transpose()), data_type)?
         }
-        &TIMETZ => timetz::column(
-            texts
-                .iter()
-                .map(|t| t.map(|t| parse_timetz(t, 0)).transpose())
-                .collect::<Result<Vec<_>>>()?,
-        )?,
+        &TIMETZ => timetz::column(parse_each(texts, |t| parse_timetz(t, 0))?)?,
         T::Decimal256(p, s) => primitive!(Decimal256Type, |t| parse_decimal(t, *p, *s)),
         T::LargeBinary => {
-            let values = texts
-                .iter()
-                .map(|t| t.map(crate::json::parse).transpose())
-                .collect::<Result<Vec<_>>>()?;
-            Arc::new(LargeBinaryArray::from_iter(values))
+            Arc::new(LargeBinaryArray::from_iter(parse_each(texts, crate::json::parse)?))
         }
         _ if network::is_network(data_type) => {
-            let values =
-                texts.iter().map(|t| t.map(|t| InetValue::parse(t, data_type)).transpose());
-            network::column(values.collect::<Result<_>>()?, data_type)
+            network::column(parse_each(texts, |t| InetValue::parse(t, data_type))?, data_type)
         }
-        T::FixedSizeBinary(16) => {
-            let mut values = FixedSizeBinaryBuilder::with_capacity(texts.len(), 16);
-            for text in texts {
-                match text {
-                    Some(text) => values.append_value(parse_uuid(text)?)?,
-                    None => values.append_null(),
-                }
-            }
-            Arc::new(values.finish())
-        }
-        T::Binary => {
-            let values =
-                texts.iter().map(|t| t.map(parse_bytes).transpose()).collect::<Result<Vec<_>>>()?;
-            Arc::new(BinaryArray::from_iter(values))
-        }
+        T::FixedSizeBinary(16) => parse_uuids(texts)?,
+        T::Binary => Arc::new(BinaryArray::from_iter(parse_each(texts, parse_bytes)?)),
+        _ => parse_through_other_types(data_type, texts)?,
+    })
+}
+
+/// Nested types, and those that are cast from another type.
+fn parse_through_other_types(data_type: &DataType, texts: &[Option<&str>]) -> Result<ArrayRef> {
+    use DataType as T;
+    Ok(match data_type {
         T::Time32(_) | T::Time64(_) => {
             cast(&parse_column(&T::Time64(TimeUnit::Microsecond), texts)?, data_type)?
         }
@@ -115,27 +87,13 @@ pub fn parse_column(data_type: &DataType, texts: &[Option<&str>]) -> Result<Arra
             data_type,
         )?,
         T::List(field) if map::parts(data_type).is_some() => {
-            let maps = texts
-                .iter()
-                .map(|t| t.map(|t| parse_pairs(data_type, t)).transpose())
-                .collect::<Result<Vec<_>>>()?;
+            let maps = parse_each(texts, |t| parse_pairs(data_type, t))?;
             map::sorted(gather_lists(field, maps)?.as_list(), false)?
         }
-        T::List(field) => {
-            let lists = texts
-                .iter()
-                .map(|t| t.map(|t| parse_list(field, t)).transpose())
-                .collect::<Result<Vec<_>>>()?;
-            gather_lists(field, lists)?
-        }
+        T::List(field) => gather_lists(field, parse_each(texts, |t| parse_list(field, t))?)?,
         _ if vector::is_vector(data_type) => {
             let of = vector::precision(data_type);
-            of.column(
-                texts
-                    .iter()
-                    .map(|t| t.map(|text| of.parse(text)).transpose())
-                    .collect::<Result<Vec<_>>>()?,
-            )
+            of.column(parse_each(texts, |text| of.parse(text))?)
         }
         T::Struct(fields) => match (range::element(data_type), TextSearchType::of(data_type)) {
             (Some(element), _) => range::parse(element, texts)?,
@@ -152,6 +110,33 @@ pub fn parse_column(data_type: &DataType, texts: &[Option<&str>]) -> Result<Arra
             cast_with_options(&StringArray::from_iter(texts.iter().copied()), data_type, &options)?
         }
     })
+}
+
+fn parse_each<T>(
+    texts: &[Option<&str>],
+    parse: impl Fn(&str) -> Result<T>,
+) -> Result<Vec<Option<T>>> {
+    texts.iter().map(|text| text.map(&parse).transpose()).collect()
+}
+
+fn parse_uuids(texts: &[Option<&str>]) -> Result<ArrayRef> {
+    let mut values = FixedSizeBinaryBuilder::with_capacity(texts.len(), 16);
+    for text in texts {
+        match text {
+            Some(text) => values.append_value(parse_uuid(text)?)?,
+            None => values.append_null(),
+        }
+    }
+    Ok(Arc::new(values.finish()))
+}
+
+fn parse_real(data_type: &DataType, text: &str) -> Result<f32> {
+    let wide = parse_float(data_type, text)?;
+    let narrow = wide as f32;
+    if narrow.is_infinite() && wide.is_finite() {
+        return Err(out_of_range(data_type, text));
+    }
+    Ok(narrow)
 }
 
 pub(crate) fn invalid(data_type: &DataType, text: &str) -> Error {

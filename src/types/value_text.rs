@@ -153,57 +153,35 @@ impl<'a> TextColumn<'a> {
     /// Resolves a column's type.
     pub fn new(column: &'a dyn Array) -> Self {
         use DataType as T;
-        macro_rules! ints {
-            ($variant:ident, $t:ty) => {
-                IntColumn::$variant(column.as_primitive::<$t>().values())
-            };
-        }
-        macro_rules! by_unit {
-            ($unit:expr, $s:ty, $ms:ty, $us:ty, $ns:ty) => {
-                match $unit {
-                    TimeUnit::Second => ints!(I64, $s),
-                    TimeUnit::Millisecond => ints!(I64, $ms),
-                    TimeUnit::Microsecond => ints!(I64, $us),
-                    TimeUnit::Nanosecond => ints!(I64, $ns),
-                }
-            };
-        }
         match column.data_type() {
             T::Null => TextColumn::Null,
             T::Boolean => TextColumn::Bool(column.as_boolean()),
-            T::Int8 => TextColumn::Int(ints!(I8, Int8Type)),
-            T::Int16 => TextColumn::Int(ints!(I16, Int16Type)),
-            T::Int32 => TextColumn::Int(ints!(I32, Int32Type)),
-            T::Int64 => TextColumn::Int(ints!(I64, Int64Type)),
-            T::UInt8 => TextColumn::Int(ints!(U8, UInt8Type)),
-            T::UInt16 => TextColumn::Int(ints!(U16, UInt16Type)),
-            T::UInt32 => TextColumn::Int(ints!(U32, UInt32Type)),
-            T::UInt64 => TextColumn::Int(ints!(U64, UInt64Type)),
+            T::Int8 => TextColumn::Int(IntColumn::I8(values_of::<Int8Type>(column))),
+            T::Int16 => TextColumn::Int(IntColumn::I16(values_of::<Int16Type>(column))),
+            T::Int32 => TextColumn::Int(IntColumn::I32(values_of::<Int32Type>(column))),
+            T::Int64 => TextColumn::Int(IntColumn::I64(values_of::<Int64Type>(column))),
+            T::UInt8 => TextColumn::Int(IntColumn::U8(values_of::<UInt8Type>(column))),
+            T::UInt16 => TextColumn::Int(IntColumn::U16(values_of::<UInt16Type>(column))),
+            T::UInt32 => TextColumn::Int(IntColumn::U32(values_of::<UInt32Type>(column))),
+            T::UInt64 => TextColumn::Int(IntColumn::U64(values_of::<UInt64Type>(column))),
             T::Float32 => TextColumn::Float32(column.as_primitive()),
             T::Float64 => TextColumn::Float64(column.as_primitive()),
-            T::Decimal32(_, s) => TextColumn::Decimal(
-                DecimalColumn::D32(column.as_primitive::<Decimal32Type>().values()),
-                *s,
-            ),
-            T::Decimal64(_, s) => TextColumn::Decimal(
-                DecimalColumn::D64(column.as_primitive::<Decimal64Type>().values()),
-                *s,
-            ),
-            T::Decimal128(_, s) => TextColumn::Decimal(
-                DecimalColumn::D128(column.as_primitive::<Decimal128Type>().values()),
-                *s,
-            ),
-            T::Decimal256(_, s) if *column.data_type() == LEGACY_NUMERIC => {
-                TextColumn::Numeric(NumericReader::Wide(
-                    column.as_primitive::<Decimal256Type>().values().clone(),
-                    *s,
-                    true,
-                ))
+            T::Decimal32(_, s) => {
+                TextColumn::Decimal(DecimalColumn::D32(values_of::<Decimal32Type>(column)), *s)
             }
-            T::Decimal256(_, s) => TextColumn::Decimal(
-                DecimalColumn::D256(column.as_primitive::<Decimal256Type>().values()),
-                *s,
-            ),
+            T::Decimal64(_, s) => {
+                TextColumn::Decimal(DecimalColumn::D64(values_of::<Decimal64Type>(column)), *s)
+            }
+            T::Decimal128(_, s) => {
+                TextColumn::Decimal(DecimalColumn::D128(values_of::<Decimal128Type>(column)), *s)
+            }
+            T::Decimal256(_, s) if *column.data_type() == LEGACY_NUMERIC => {
+                let values = column.as_primitive::<Decimal256Type>().values().clone();
+                TextColumn::Numeric(NumericReader::Wide(values, *s, true))
+            }
+            T::Decimal256(_, s) => {
+                TextColumn::Decimal(DecimalColumn::D256(values_of::<Decimal256Type>(column)), *s)
+            }
             T::Utf8 => TextColumn::Utf8(column.as_string()),
             T::LargeUtf8 => TextColumn::LargeUtf8(column.as_string()),
             T::Utf8View => TextColumn::JsonText(column.as_string_view()),
@@ -220,18 +198,41 @@ impl<'a> TextColumn<'a> {
             T::FixedSizeBinary(_) => {
                 TextColumn::Bytes(BytesColumn::Fixed(column.as_fixed_size_binary()))
             }
-            T::Date32 => TextColumn::Date(ints!(I32, Date32Type), 1),
-            T::Date64 => TextColumn::Date(ints!(I64, Date64Type), DAY_SECONDS * 1000),
-            T::Time32(TimeUnit::Second) => TextColumn::Time(ints!(I32, Time32SecondType), SECOND),
+            of if of.is_temporal() => TextColumn::temporal(column),
+            _ => TextColumn::nested(column),
+        }
+    }
+
+    fn temporal(column: &'a dyn Array) -> Self {
+        use DataType as T;
+        macro_rules! by_unit {
+            ($unit:expr, $s:ty, $ms:ty, $us:ty, $ns:ty) => {
+                match $unit {
+                    TimeUnit::Second => IntColumn::I64(values_of::<$s>(column)),
+                    TimeUnit::Millisecond => IntColumn::I64(values_of::<$ms>(column)),
+                    TimeUnit::Microsecond => IntColumn::I64(values_of::<$us>(column)),
+                    TimeUnit::Nanosecond => IntColumn::I64(values_of::<$ns>(column)),
+                }
+            };
+        }
+        match column.data_type() {
+            T::Date32 => TextColumn::Date(IntColumn::I32(values_of::<Date32Type>(column)), 1),
+            T::Date64 => TextColumn::Date(
+                IntColumn::I64(values_of::<Date64Type>(column)),
+                DAY_SECONDS * 1000,
+            ),
+            T::Time32(TimeUnit::Second) => {
+                TextColumn::Time(IntColumn::I32(values_of::<Time32SecondType>(column)), SECOND)
+            }
             T::Time32(_) => TextColumn::Time(
-                ints!(I32, Time32MillisecondType),
+                IntColumn::I32(values_of::<Time32MillisecondType>(column)),
                 unit_nanos(TimeUnit::Millisecond),
             ),
             T::Time64(TimeUnit::Nanosecond) => {
-                TextColumn::Time(ints!(I64, Time64NanosecondType), 1)
+                TextColumn::Time(IntColumn::I64(values_of::<Time64NanosecondType>(column)), 1)
             }
             T::Time64(_) => TextColumn::Time(
-                ints!(I64, Time64MicrosecondType),
+                IntColumn::I64(values_of::<Time64MicrosecondType>(column)),
                 unit_nanos(TimeUnit::Microsecond),
             ),
             T::Timestamp(unit, zone) => {
@@ -259,6 +260,13 @@ impl<'a> TextColumn<'a> {
                 unit_nanos(*unit),
             ),
             T::Interval(IntervalUnit::MonthDayNano) => TextColumn::Interval(column.as_primitive()),
+            _ => TextColumn::Other(column),
+        }
+    }
+
+    fn nested(column: &'a dyn Array) -> Self {
+        use DataType as T;
+        match column.data_type() {
             of if vector::is_vector(of) => TextColumn::Vector(VectorColumn::new(column)),
             list if crate::map::parts(list).is_some() => {
                 let maps = column.as_list::<i32>();
@@ -661,3 +669,7 @@ pub(crate) fn quote(out: &mut Vec<u8>, start: usize, escape: u8) {
 
 #[cfg(test)]
 mod tests;
+
+fn values_of<T: ArrowPrimitiveType>(column: &dyn Array) -> &[T::Native] {
+    column.as_primitive::<T>().values()
+}

@@ -3,7 +3,8 @@
 //!
 //! Keys hold these forms, so they must not change.
 
-use super::encode::{DAY_NANOS, interval_span};
+use super::encode::DAY_NANOS;
+use super::ordered_bytes::interval_span;
 use crate::json::{self, ArrayBuilder, Json, JsonKind, ObjectBuilder};
 use crate::nested::{has_leaf, map_leaves};
 use crate::sql_types::{JSON, JSONB, NUMERIC};

@@ -3,6 +3,10 @@
 //! Invariant: a column's bytes depend only on its value, type and order, never on its neighbours,
 //! so prefixes compose.
 
+use super::ordered_bytes::{
+    canonical_decimal, f32_bytes, f64_bytes, i32_bytes, i64_bytes, i128_bytes, i256_bytes,
+    interval_bytes, interval_span,
+};
 use crate::{Error, Result, SqlState};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray};
 use arrow::buffer::{Buffer, NullBuffer, OffsetBuffer, ScalarBuffer};
@@ -416,23 +420,6 @@ impl KeyWriter {
     ) -> Result<()> {
         use DataType as T;
         let nulls = column.nulls();
-        macro_rules! values {
-            ($t:ty, $to_bytes:expr) => {
-                self.fixed(
-                    column.as_primitive::<$t>().values().iter().copied(),
-                    nulls,
-                    order,
-                    $to_bytes,
-                )
-            };
-        }
-        macro_rules! by_unit {
-            ($unit:expr, $($variant:ident => $t:ty),*) => {
-                match $unit {
-                    $(TimeUnit::$variant => values!($t, i64_bytes),)*
-                }
-            };
-        }
         match column.data_type() {
             T::Null => self.fixed(
                 std::iter::repeat_n((), column.len()),
@@ -443,54 +430,36 @@ impl KeyWriter {
             T::Boolean => {
                 self.fixed(column.as_boolean().values().iter(), nulls, order, |v| [u8::from(v)])
             }
-            T::Int8 => values!(Int8Type, |v| ((v ^ i8::MIN) as u8).to_be_bytes()),
-            T::Int16 => values!(Int16Type, |v| ((v ^ i16::MIN) as u16).to_be_bytes()),
-            T::Int32 => values!(Int32Type, i32_bytes),
-            T::Int64 => values!(Int64Type, i64_bytes),
-            T::UInt8 => values!(UInt8Type, u8::to_be_bytes),
-            T::UInt16 => values!(UInt16Type, u16::to_be_bytes),
-            T::UInt32 => values!(UInt32Type, u32::to_be_bytes),
-            T::UInt64 => values!(UInt64Type, u64::to_be_bytes),
-            T::Float32 => values!(Float32Type, f32_bytes),
-            T::Float64 => values!(Float64Type, f64_bytes),
-            T::Date32 => values!(Date32Type, i32_bytes),
-            T::Date64 => values!(Date64Type, i64_bytes),
-            T::Time32(TimeUnit::Second) => values!(Time32SecondType, i32_bytes),
-            T::Time32(_) => values!(Time32MillisecondType, i32_bytes),
-            T::Time64(TimeUnit::Microsecond) => values!(Time64MicrosecondType, i64_bytes),
-            T::Time64(_) => values!(Time64NanosecondType, i64_bytes),
-            T::Timestamp(unit, _) => {
-                by_unit!(unit, Second => TimestampSecondType, Millisecond => TimestampMillisecondType,
-                Microsecond => TimestampMicrosecondType, Nanosecond => TimestampNanosecondType)
+            T::Int8 => self
+                .primitive::<Int8Type, _>(column, order, |v| ((v ^ i8::MIN) as u8).to_be_bytes()),
+            T::Int16 => self.primitive::<Int16Type, _>(column, order, |v| {
+                ((v ^ i16::MIN) as u16).to_be_bytes()
+            }),
+            T::Int32 => self.primitive::<Int32Type, _>(column, order, i32_bytes),
+            T::Int64 => self.primitive::<Int64Type, _>(column, order, i64_bytes),
+            T::UInt8 => self.primitive::<UInt8Type, _>(column, order, u8::to_be_bytes),
+            T::UInt16 => self.primitive::<UInt16Type, _>(column, order, u16::to_be_bytes),
+            T::UInt32 => self.primitive::<UInt32Type, _>(column, order, u32::to_be_bytes),
+            T::UInt64 => self.primitive::<UInt64Type, _>(column, order, u64::to_be_bytes),
+            T::Float32 => self.primitive::<Float32Type, _>(column, order, f32_bytes),
+            T::Float64 => self.primitive::<Float64Type, _>(column, order, f64_bytes),
+            T::Decimal32(..) | T::Decimal64(..) | T::Decimal128(..) | T::Decimal256(..)
+                if purpose == KeyPurpose::Hash =>
+            {
+                self.hashed_decimals(column, order)
             }
-            T::Duration(unit) => {
-                by_unit!(unit, Second => DurationSecondType, Millisecond => DurationMillisecondType,
-                Microsecond => DurationMicrosecondType, Nanosecond => DurationNanosecondType)
-            }
-            T::Decimal32(_, scale) if purpose == KeyPurpose::Hash => {
-                let scale = *scale;
-                values!(Decimal32Type, |v| canonical_decimal(i256::from_i128(v.into()), scale))
-            }
-            T::Decimal64(_, scale) if purpose == KeyPurpose::Hash => {
-                let scale = *scale;
-                values!(Decimal64Type, |v| canonical_decimal(i256::from_i128(v.into()), scale))
-            }
-            T::Decimal128(_, scale) if purpose == KeyPurpose::Hash => {
-                let scale = *scale;
-                values!(Decimal128Type, |v| canonical_decimal(i256::from_i128(v), scale))
-            }
-            T::Decimal256(_, scale) if purpose == KeyPurpose::Hash => {
-                let scale = *scale;
-                values!(Decimal256Type, |v| canonical_decimal(v, scale))
-            }
-            T::Decimal32(..) => values!(Decimal32Type, i32_bytes),
-            T::Decimal64(..) => values!(Decimal64Type, i64_bytes),
-            T::Decimal128(..) => values!(Decimal128Type, i128_bytes),
-            T::Decimal256(..) => values!(Decimal256Type, i256_bytes),
+            T::Decimal32(..) => self.primitive::<Decimal32Type, _>(column, order, i32_bytes),
+            T::Decimal64(..) => self.primitive::<Decimal64Type, _>(column, order, i64_bytes),
+            T::Decimal128(..) => self.primitive::<Decimal128Type, _>(column, order, i128_bytes),
+            T::Decimal256(..) => self.primitive::<Decimal256Type, _>(column, order, i256_bytes),
             T::Interval(IntervalUnit::MonthDayNano) => match purpose {
-                KeyPurpose::Key => values!(IntervalMonthDayNanoType, interval_bytes),
+                KeyPurpose::Key => {
+                    self.primitive::<IntervalMonthDayNanoType, _>(column, order, interval_bytes)
+                }
                 KeyPurpose::Hash => {
-                    values!(IntervalMonthDayNanoType, |v| i128_bytes(interval_span(v)))
+                    self.primitive::<IntervalMonthDayNanoType, _>(column, order, |v| {
+                        i128_bytes(interval_span(v))
+                    })
                 }
             },
             T::FixedSizeBinary(_) => {
@@ -503,9 +472,81 @@ impl KeyWriter {
                     order,
                 );
             }
+            _ => return self.time_column(column, order),
+        }
+        Ok(())
+    }
+
+    fn primitive<P: ArrowPrimitiveType, const N: usize>(
+        &mut self,
+        column: &ArrayRef,
+        order: KeyColumnOrder,
+        to_bytes: impl Fn(P::Native) -> [u8; N],
+    ) {
+        self.fixed(
+            column.as_primitive::<P>().values().iter().copied(),
+            column.nulls(),
+            order,
+            to_bytes,
+        );
+    }
+
+    fn time_column(&mut self, column: &ArrayRef, order: KeyColumnOrder) -> Result<()> {
+        use DataType as T;
+        macro_rules! by_unit {
+            ($unit:expr, $($variant:ident => $t:ty),*) => {
+                match $unit {
+                    $(TimeUnit::$variant => self.primitive::<$t, _>(column, order, i64_bytes),)*
+                }
+            };
+        }
+        match column.data_type() {
+            T::Date32 => self.primitive::<Date32Type, _>(column, order, i32_bytes),
+            T::Date64 => self.primitive::<Date64Type, _>(column, order, i64_bytes),
+            T::Time32(TimeUnit::Second) => {
+                self.primitive::<Time32SecondType, _>(column, order, i32_bytes)
+            }
+            T::Time32(_) => self.primitive::<Time32MillisecondType, _>(column, order, i32_bytes),
+            T::Time64(TimeUnit::Microsecond) => {
+                self.primitive::<Time64MicrosecondType, _>(column, order, i64_bytes)
+            }
+            T::Time64(_) => self.primitive::<Time64NanosecondType, _>(column, order, i64_bytes),
+            T::Timestamp(unit, _) => {
+                by_unit!(unit, Second => TimestampSecondType, Millisecond => TimestampMillisecondType,
+                Microsecond => TimestampMicrosecondType, Nanosecond => TimestampNanosecondType)
+            }
+            T::Duration(unit) => {
+                by_unit!(unit, Second => DurationSecondType, Millisecond => DurationMillisecondType,
+                Microsecond => DurationMicrosecondType, Nanosecond => DurationNanosecondType)
+            }
             other => return Err(super::unsupported(other)),
         }
         Ok(())
+    }
+
+    /// Equal numbers hash alike at any width and scale.
+    fn hashed_decimals(&mut self, column: &ArrayRef, order: KeyColumnOrder) {
+        match *column.data_type() {
+            DataType::Decimal32(_, scale) => {
+                self.primitive::<Decimal32Type, _>(column, order, |v| {
+                    canonical_decimal(i256::from_i128(v.into()), scale)
+                })
+            }
+            DataType::Decimal64(_, scale) => {
+                self.primitive::<Decimal64Type, _>(column, order, |v| {
+                    canonical_decimal(i256::from_i128(v.into()), scale)
+                })
+            }
+            DataType::Decimal128(_, scale) => {
+                self.primitive::<Decimal128Type, _>(column, order, |v| {
+                    canonical_decimal(i256::from_i128(v), scale)
+                })
+            }
+            DataType::Decimal256(_, scale) => {
+                self.primitive::<Decimal256Type, _>(column, order, |v| canonical_decimal(v, scale))
+            }
+            _ => unreachable!("the column holds decimals"),
+        }
     }
 
     /// Values of a fixed width: tag and bytes; NULL is its tag and zeros, so that all rows have one
@@ -652,71 +693,4 @@ fn copy_masked(to: &mut [u8], from: &[u8], mask: u8) {
     } else {
         to.iter_mut().zip(from).for_each(|(t, f)| *t = f ^ mask);
     }
-}
-
-fn i32_bytes(v: i32) -> [u8; 4] {
-    ((v ^ i32::MIN) as u32).to_be_bytes()
-}
-
-pub(crate) fn i64_bytes(v: i64) -> [u8; 8] {
-    ((v ^ i64::MIN) as u64).to_be_bytes()
-}
-
-fn i128_bytes(v: i128) -> [u8; 16] {
-    ((v ^ i128::MIN) as u128).to_be_bytes()
-}
-
-fn i256_bytes(v: i256) -> [u8; 32] {
-    let mut bytes = v.to_be_bytes();
-    bytes[0] ^= 0x80;
-    bytes
-}
-
-/// Postgres' order: -0 equals 0, all NaN are equal and above infinity.
-fn f64_bytes(v: f64) -> [u8; 8] {
-    let bits = if v.is_nan() { f64::NAN.to_bits() & !(1 << 63) } else { (v + 0.0).to_bits() };
-    (if bits >> 63 == 1 { !bits } else { bits | 1 << 63 }).to_be_bytes()
-}
-
-fn f32_bytes(v: f32) -> [u8; 4] {
-    let bits = if v.is_nan() { f32::NAN.to_bits() & !(1 << 31) } else { (v + 0.0).to_bits() };
-    (if bits >> 31 == 1 { !bits } else { bits | 1 << 31 }).to_be_bytes()
-}
-
-/// Length of an interval in nanoseconds with months of 30 days and days of 24 hours: what Postgres
-/// compares.
-pub(super) fn interval_span(v: IntervalMonthDayNano) -> i128 {
-    (i128::from(v.months) * 30 + i128::from(v.days)) * DAY_NANOS + i128::from(v.nanoseconds)
-}
-
-/// The span decides the order; months and days follow so that the value can be read back.
-fn interval_bytes(v: IntervalMonthDayNano) -> [u8; 24] {
-    let mut bytes = [0; 24];
-    bytes[..16].copy_from_slice(&i128_bytes(interval_span(v)));
-    bytes[16..20].copy_from_slice(&i32_bytes(v.months));
-    bytes[20..].copy_from_slice(&i32_bytes(v.days));
-    bytes
-}
-
-/// A decimal of any width and scale without trailing zeros: equal numbers give equal bytes. Only
-/// hashed, its order means nothing.
-fn canonical_decimal(v: i256, scale: i8) -> [u8; 33] {
-    let (mut v, mut scale) = (v, scale);
-    if let Some(mut small) = v.to_i128() {
-        while small != 0 && small % 10 == 0 {
-            small /= 10;
-            scale = scale.saturating_sub(1);
-        }
-        v = i256::from_i128(small);
-    } else {
-        let ten = i256::from_i128(10);
-        while v.wrapping_rem(ten) == i256::ZERO {
-            v = v.wrapping_div(ten);
-            scale = scale.saturating_sub(1);
-        }
-    }
-    let mut bytes = [0; 33];
-    bytes[..32].copy_from_slice(&i256_bytes(v));
-    bytes[32] = if v == i256::ZERO { 0 } else { scale as u8 };
-    bytes
 }

@@ -101,92 +101,33 @@ fn random_nulls(rng: &mut SmallRng, rows: usize) -> Option<NullBuffer> {
     rng.random_bool(0.7).then(|| (0..rows).map(|_| rng.random_bool(0.8)).collect::<Vec<_>>().into())
 }
 
+/// What a random column has before its values are drawn.
+struct ColumnShape<'a> {
+    data_type: &'a DataType,
+    rows: usize,
+    nulls: Option<NullBuffer>,
+}
+
+impl ColumnShape<'_> {
+    fn primitive<P: ArrowPrimitiveType>(self, mut value: impl FnMut() -> P::Native) -> ArrayRef {
+        let values: Vec<_> = (0..self.rows).map(|_| value()).collect();
+        Arc::new(
+            PrimitiveArray::<P>::new(values.into(), self.nulls)
+                .with_data_type(self.data_type.clone()),
+        )
+    }
+}
+
 fn random_column(rng: &mut SmallRng, data_type: &DataType, rows: usize) -> ArrayRef {
     use DataType as T;
     let nulls = random_nulls(rng, rows);
-    macro_rules! primitive {
-        ($t:ty, $value:expr) => {{
-            let values: Vec<_> = (0..rows).map(|_| $value).collect();
-            Arc::new(
-                PrimitiveArray::<$t>::new(values.into(), nulls).with_data_type(data_type.clone()),
-            ) as ArrayRef
-        }};
-    }
-    macro_rules! units {
-        ($unit:expr, $s:ty, $ms:ty, $us:ty, $ns:ty) => {
-            match $unit {
-                TimeUnit::Second => primitive!($s, integer(rng)),
-                TimeUnit::Millisecond => primitive!($ms, integer(rng)),
-                TimeUnit::Microsecond => primitive!($us, integer(rng)),
-                TimeUnit::Nanosecond => primitive!($ns, integer(rng)),
-            }
-        };
-    }
     match data_type {
         T::Boolean => Arc::new(BooleanArray::new(
             (0..rows).map(|_| rng.random_bool(0.5)).collect::<Vec<_>>().into(),
             nulls,
         )),
-        T::Int8 => primitive!(Int8Type, integer(rng) as i8),
-        T::Int16 => primitive!(Int16Type, integer(rng) as i16),
-        T::Int32 => primitive!(Int32Type, integer(rng) as i32),
-        T::Int64 => primitive!(Int64Type, integer(rng)),
-        T::UInt8 => primitive!(UInt8Type, integer(rng) as u8),
-        T::UInt16 => primitive!(UInt16Type, integer(rng) as u16),
-        T::UInt32 => primitive!(UInt32Type, integer(rng) as u32),
-        T::UInt64 => primitive!(UInt64Type, integer(rng) as u64),
-        // Arrow tells -0 from 0 and NaNs apart: those have a test of their own.
-        T::Float32 => primitive!(
-            Float32Type,
-            Some(f32::from_bits(integer(rng) as u32)).filter(|f| !f.is_nan()).unwrap_or(f32::NAN)
-                + 0.0
-        ),
-        T::Float64 => primitive!(
-            Float64Type,
-            Some(f64::from_bits(integer(rng) as u64)).filter(|f| !f.is_nan()).unwrap_or(f64::NAN)
-                + 0.0
-        ),
-        T::Decimal32(..) => primitive!(Decimal32Type, integer(rng) as i32 % 1_000_000_000),
-        T::Decimal64(..) => primitive!(Decimal64Type, integer(rng) % 1_000_000_000_000_000_000),
-        T::Decimal128(..) => primitive!(
-            Decimal128Type,
-            i128::from(integer(rng)) * i128::from(integer(rng) % 1_000_000_000_000)
-        ),
-        T::Decimal256(..) => {
-            primitive!(
-                Decimal256Type,
-                i256::from_i128(integer(rng).into())
-                    .wrapping_mul(i256::from_i128(integer(rng).into()))
-            )
-        }
-        T::Date32 => primitive!(Date32Type, integer(rng) as i32),
-        T::Date64 => primitive!(Date64Type, integer(rng)),
-        T::Time32(TimeUnit::Second) => primitive!(Time32SecondType, integer(rng) as i32),
-        T::Time32(_) => primitive!(Time32MillisecondType, integer(rng) as i32),
-        T::Time64(TimeUnit::Microsecond) => primitive!(Time64MicrosecondType, integer(rng)),
-        T::Time64(_) => primitive!(Time64NanosecondType, integer(rng)),
-        T::Timestamp(unit, _) => {
-            units!(
-                unit,
-                TimestampSecondType,
-                TimestampMillisecondType,
-                TimestampMicrosecondType,
-                TimestampNanosecondType
-            )
-        }
-        T::Duration(unit) => units!(
-            unit,
-            DurationSecondType,
-            DurationMillisecondType,
-            DurationMicrosecondType,
-            DurationNanosecondType
-        ),
-        T::Interval(_) => {
-            primitive!(
-                IntervalMonthDayNanoType,
-                IntervalMonthDayNano::new(integer(rng) as i32, integer(rng) as i32, integer(rng))
-            )
-        }
+        of if of.is_numeric() => random_numbers(rng, ColumnShape { data_type, rows, nulls }),
+        of if of.is_temporal() => random_times(rng, ColumnShape { data_type, rows, nulls }),
         T::Utf8 | T::LargeUtf8 | T::Utf8View => {
             let values: StringArray = (0..rows)
                 .map(|r| nulls.as_ref().is_none_or(|n| n.is_valid(r)).then(|| text(rng)))
@@ -229,6 +170,86 @@ fn random_column(rng: &mut SmallRng, data_type: &DataType, rows: usize) -> Array
             let columns = fields.iter().map(|f| random_column(rng, f.data_type(), rows)).collect();
             Arc::new(StructArray::new(fields.clone(), columns, nulls))
         }
+        other => panic!("no random {other}"),
+    }
+}
+
+fn random_numbers(rng: &mut SmallRng, shape: ColumnShape<'_>) -> ArrayRef {
+    use DataType as T;
+    match shape.data_type {
+        T::Int8 => shape.primitive::<Int8Type>(|| integer(rng) as i8),
+        T::Int16 => shape.primitive::<Int16Type>(|| integer(rng) as i16),
+        T::Int32 => shape.primitive::<Int32Type>(|| integer(rng) as i32),
+        T::Int64 => shape.primitive::<Int64Type>(|| integer(rng)),
+        T::UInt8 => shape.primitive::<UInt8Type>(|| integer(rng) as u8),
+        T::UInt16 => shape.primitive::<UInt16Type>(|| integer(rng) as u16),
+        T::UInt32 => shape.primitive::<UInt32Type>(|| integer(rng) as u32),
+        T::UInt64 => shape.primitive::<UInt64Type>(|| integer(rng) as u64),
+        // Arrow tells -0 from 0 and NaNs apart: those have a test of their own.
+        T::Float32 => shape.primitive::<Float32Type>(|| {
+            Some(f32::from_bits(integer(rng) as u32)).filter(|f| !f.is_nan()).unwrap_or(f32::NAN)
+                + 0.0
+        }),
+        T::Float64 => shape.primitive::<Float64Type>(|| {
+            Some(f64::from_bits(integer(rng) as u64)).filter(|f| !f.is_nan()).unwrap_or(f64::NAN)
+                + 0.0
+        }),
+        T::Decimal32(..) => {
+            shape.primitive::<Decimal32Type>(|| integer(rng) as i32 % 1_000_000_000)
+        }
+        T::Decimal64(..) => {
+            shape.primitive::<Decimal64Type>(|| integer(rng) % 1_000_000_000_000_000_000)
+        }
+        T::Decimal128(..) => shape.primitive::<Decimal128Type>(|| {
+            i128::from(integer(rng)) * i128::from(integer(rng) % 1_000_000_000_000)
+        }),
+        T::Decimal256(..) => shape.primitive::<Decimal256Type>(|| {
+            i256::from_i128(integer(rng).into()).wrapping_mul(i256::from_i128(integer(rng).into()))
+        }),
+        other => panic!("no random {other}"),
+    }
+}
+
+fn random_times(rng: &mut SmallRng, shape: ColumnShape<'_>) -> ArrayRef {
+    use DataType as T;
+    macro_rules! units {
+        ($unit:expr, $s:ty, $ms:ty, $us:ty, $ns:ty) => {
+            match $unit {
+                TimeUnit::Second => shape.primitive::<$s>(|| integer(rng)),
+                TimeUnit::Millisecond => shape.primitive::<$ms>(|| integer(rng)),
+                TimeUnit::Microsecond => shape.primitive::<$us>(|| integer(rng)),
+                TimeUnit::Nanosecond => shape.primitive::<$ns>(|| integer(rng)),
+            }
+        };
+    }
+    match shape.data_type {
+        T::Date32 => shape.primitive::<Date32Type>(|| integer(rng) as i32),
+        T::Date64 => shape.primitive::<Date64Type>(|| integer(rng)),
+        T::Time32(TimeUnit::Second) => shape.primitive::<Time32SecondType>(|| integer(rng) as i32),
+        T::Time32(_) => shape.primitive::<Time32MillisecondType>(|| integer(rng) as i32),
+        T::Time64(TimeUnit::Microsecond) => {
+            shape.primitive::<Time64MicrosecondType>(|| integer(rng))
+        }
+        T::Time64(_) => shape.primitive::<Time64NanosecondType>(|| integer(rng)),
+        T::Timestamp(unit, _) => {
+            units!(
+                unit,
+                TimestampSecondType,
+                TimestampMillisecondType,
+                TimestampMicrosecondType,
+                TimestampNanosecondType
+            )
+        }
+        T::Duration(unit) => units!(
+            unit,
+            DurationSecondType,
+            DurationMillisecondType,
+            DurationMicrosecondType,
+            DurationNanosecondType
+        ),
+        T::Interval(_) => shape.primitive::<IntervalMonthDayNanoType>(|| {
+            IntervalMonthDayNano::new(integer(rng) as i32, integer(rng) as i32, integer(rng))
+        }),
         other => panic!("no random {other}"),
     }
 }
