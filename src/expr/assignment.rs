@@ -10,7 +10,7 @@ use arrow::array::{
 };
 use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{
-    DataType, Date32Type, Decimal128Type, Float64Type, IntervalMonthDayNano,
+    DataType, Date32Type, Decimal128Type, FieldRef, Float64Type, IntervalMonthDayNano,
     IntervalMonthDayNanoType, Time64MicrosecondType, TimeUnit, TimestampMicrosecondType,
 };
 use eddyline_types::conversion::{cast_or_null, through_text};
@@ -91,6 +91,52 @@ pub fn assign(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
         (&JSON | &JSONB, &JSON | &JSONB) => through_text(array, to),
         (&JSON, _) => from_json(&through_text(array, &JSONB)?, to),
         (&JSONB, _) => from_json(array, to),
+        _ if from.is_number() && to.is_number() => assign_number(array, to),
+        (DataType::Time64(_) | DataType::Timestamp(..), &TIMETZ) => {
+            let times = assign(array, &DataType::Time64(TimeUnit::Microsecond))?;
+            timetz::column(
+                times
+                    .as_primitive::<Time64MicrosecondType>()
+                    .iter()
+                    .map(|micros| Some(ZonedTime { micros: micros?, offset: 0 })),
+            )
+        }
+        (&TIMETZ, DataType::Time64(_)) => Ok(Arc::new(
+            array
+                .as_fixed_size_binary()
+                .iter()
+                .map(|bytes| Some(ZonedTime::decode(bytes?).micros))
+                .collect::<Time64MicrosecondArray>(),
+        )),
+        (DataType::List(_), _) if vector::is_vector(to) => vector::precision(to).cast_arrays(array),
+        _ if vector::is_vector(from) && vector::is_halfvec(to) => {
+            vector::VectorType::Half.cast_vectors(array)
+        }
+        (DataType::List(_), DataType::List(element)) => assign_list(array, element, to),
+        _ if network::is_network(from) && network::is_network(to) => Ok(network::column(
+            array.as_fixed_size_binary().iter().map(|value| value.map(InetValue::decode)).collect(),
+            to,
+        )),
+        (DataType::Struct(given), DataType::Struct(fields)) if given.len() == fields.len() => {
+            let columns = array
+                .as_struct()
+                .columns()
+                .iter()
+                .zip(fields)
+                .map(|(column, field)| assign(column, field.data_type()));
+            Ok(Arc::new(arrow::array::StructArray::try_new(
+                fields.clone(),
+                columns.collect::<Result<_>>()?,
+                array.nulls().cloned(),
+            )?))
+        }
+        _ => assign_time(array, to),
+    }
+}
+
+fn assign_number(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
+    let from = array.data_type();
+    match (from, to) {
         // Halves to even, as `rint` does.
         _ if from.is_floating() && to.is_integer() => {
             let rounded: Float64Array = strict(array, &DataType::Float64)?
@@ -115,75 +161,7 @@ pub fn assign(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
         }
         (DataType::Decimal256(_, ..38), DataType::Float64) => strict(array, to),
         _ if from.is_integer() && to.is_decimal() => strict(array, to),
-        _ if from.is_number()
-            && to.is_number()
-            && (from.is_sql_numeric() || to.is_sql_numeric()) =>
-        {
-            numeric::cast(array, to)
-        }
-        (DataType::Time64(_) | DataType::Timestamp(..), &TIMETZ) => {
-            let times = assign(array, &DataType::Time64(TimeUnit::Microsecond))?;
-            timetz::column(
-                times
-                    .as_primitive::<Time64MicrosecondType>()
-                    .iter()
-                    .map(|micros| Some(ZonedTime { micros: micros?, offset: 0 })),
-            )
-        }
-        (&TIMETZ, DataType::Time64(_)) => Ok(Arc::new(
-            array
-                .as_fixed_size_binary()
-                .iter()
-                .map(|bytes| Some(ZonedTime::decode(bytes?).micros))
-                .collect::<Time64MicrosecondArray>(),
-        )),
-        (DataType::List(_), _) if vector::is_vector(to) => vector::precision(to).cast_arrays(array),
-        _ if vector::is_vector(from) && vector::is_halfvec(to) => {
-            vector::VectorType::Half.cast_vectors(array)
-        }
-        (DataType::List(_), DataType::List(element)) => {
-            // A slice shares its elements with other rows, whose values must not fail the cast.
-            let own = arrow::compute::take(
-                array,
-                &arrow::array::UInt32Array::from_iter_values(0..array.len() as u32),
-                None,
-            )?;
-            let (_, offsets, values, nulls) = own.as_list::<i32>().clone().into_parts();
-            let lists = arrow::array::ListArray::try_new(
-                element.clone(),
-                offsets,
-                assign(&values, element.data_type())?,
-                nulls,
-            )?;
-            if map::parts(to).is_some() { map::sorted(&lists, false) } else { Ok(Arc::new(lists)) }
-        }
-        _ if network::is_network(from) && network::is_network(to) => Ok(network::column(
-            array.as_fixed_size_binary().iter().map(|value| value.map(InetValue::decode)).collect(),
-            to,
-        )),
-        (DataType::Struct(given), DataType::Struct(fields)) if given.len() == fields.len() => {
-            let columns = array
-                .as_struct()
-                .columns()
-                .iter()
-                .zip(fields)
-                .map(|(column, field)| assign(column, field.data_type()));
-            Ok(Arc::new(arrow::array::StructArray::try_new(
-                fields.clone(),
-                columns.collect::<Result<_>>()?,
-                array.nulls().cloned(),
-            )?))
-        }
-        // Only the time zone label changes. Arrow's cast fails on infinities.
-        (
-            DataType::Timestamp(TimeUnit::Microsecond, _),
-            DataType::Timestamp(TimeUnit::Microsecond, zone),
-        ) => Ok(Arc::new(
-            array
-                .as_primitive::<TimestampMicrosecondType>()
-                .clone()
-                .with_timezone_opt(zone.clone()),
-        )),
+        _ if from.is_sql_numeric() || to.is_sql_numeric() => numeric::cast(array, to),
         (DataType::Float64, DataType::Float32) => {
             let narrow = |wide: f64| match wide as f32 {
                 narrow if narrow.is_infinite() && wide.is_finite() => {
@@ -198,6 +176,40 @@ pub fn assign(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
             let narrow: Float32Array = array.as_primitive::<Float64Type>().try_unary(narrow)?;
             Ok(Arc::new(narrow))
         }
+        _ => strict(array, to),
+    }
+}
+
+fn assign_list(array: &ArrayRef, element: &FieldRef, to: &DataType) -> Result<ArrayRef> {
+    // A slice shares its elements with other rows, whose values must not fail the cast.
+    let own = arrow::compute::take(
+        array,
+        &arrow::array::UInt32Array::from_iter_values(0..array.len() as u32),
+        None,
+    )?;
+    let (_, offsets, values, nulls) = own.as_list::<i32>().clone().into_parts();
+    let lists = arrow::array::ListArray::try_new(
+        element.clone(),
+        offsets,
+        assign(&values, element.data_type())?,
+        nulls,
+    )?;
+    if map::parts(to).is_some() { map::sorted(&lists, false) } else { Ok(Arc::new(lists)) }
+}
+
+/// Casts between dates, times and intervals. Any other pair of types is left to Arrow.
+fn assign_time(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
+    match (array.data_type(), to) {
+        // Only the time zone label changes. Arrow's cast fails on infinities.
+        (
+            DataType::Timestamp(TimeUnit::Microsecond, _),
+            DataType::Timestamp(TimeUnit::Microsecond, zone),
+        ) => Ok(Arc::new(
+            array
+                .as_primitive::<TimestampMicrosecondType>()
+                .clone()
+                .with_timezone_opt(zone.clone()),
+        )),
         (DataType::Date32, DataType::Timestamp(TimeUnit::Microsecond, zone)) => {
             let moment = |day: i32| match day {
                 i32::MAX => Ok(i64::MAX),

@@ -206,9 +206,9 @@ struct NumberWriter<'a> {
 }
 
 impl NumberWriter<'_> {
-    fn write(&self) -> String {
+    /// The first place before the point that gets a digit. Those before it are blank.
+    fn first_place(&self) -> usize {
         let t = self.t;
-        let is_overflow = self.whole.len() > t.before;
         let zeros_from = t
             .items
             .iter()
@@ -222,72 +222,97 @@ impl NumberWriter<'_> {
             && after_point.all(|i| *i != NumberToken::Digit { zero: true });
         let needed =
             if self.whole.is_empty() && (t.after == 0 || is_bare) { 1 } else { self.whole.len() };
-        let first = t.before.saturating_sub(needed).min(zeros_from.unwrap_or(usize::MAX));
-        let own_sign =
-            t.items.iter().any(|i| matches!(i, NumberToken::Sign(s) if *s != "S")) || t.brackets;
+        t.before.saturating_sub(needed).min(zeros_from.unwrap_or(usize::MAX))
+    }
+
+    /// The fractional digits that FM keeps.
+    fn kept_digits(&self) -> usize {
+        let t = self.t;
+        let forced = t
+            .items
+            .iter()
+            .filter(|i| matches!(i, NumberToken::Digit { .. }))
+            .skip(t.before)
+            .enumerate()
+            .filter(|(_, i)| **i == NumberToken::Digit { zero: true })
+            .map(|(at, _)| at + 1)
+            .last();
+        self.fraction.trim_end_matches('0').len().max(forced.unwrap_or(0))
+    }
+
+    /// Whether `S` stands after the first digit.
+    fn is_sign_behind(&self) -> bool {
+        let t = self.t;
         let place_of_s = t.items.iter().position(|i| *i == NumberToken::Sign("S"));
         let first_digit = t
             .items
             .iter()
             .position(|i| matches!(i, NumberToken::Digit { .. } | NumberToken::Point))
             .unwrap_or(0);
-        let s_behind = place_of_s.is_some_and(|at| at > first_digit);
-        // The fractional digits that FM keeps.
-        let kept = {
-            let forced = t
-                .items
-                .iter()
-                .filter(|i| matches!(i, NumberToken::Digit { .. }))
-                .skip(t.before)
-                .enumerate()
-                .filter(|(_, i)| **i == NumberToken::Digit { zero: true })
-                .map(|(at, _)| at + 1)
-                .last();
-            self.fraction.trim_end_matches('0').len().max(forced.unwrap_or(0))
-        };
-        let (mut out, mut place, mut begun) = (String::new(), 0, false);
+        place_of_s.is_some_and(|at| at > first_digit)
+    }
+
+    /// What stands directly before the first digit.
+    fn prefix(&self) -> &'static str {
+        let t = self.t;
+        let own_sign =
+            t.items.iter().any(|i| matches!(i, NumberToken::Sign(s) if *s != "S")) || t.brackets;
+        let has_s = t.items.contains(&NumberToken::Sign("S"));
+        match (self.negative, has_s, own_sign) {
+            _ if self.is_sign_behind() => "",
+            (_, false, true) => self.bracket("<"),
+            (true, _, _) => "-",
+            (false, true, _) => "+",
+            (false, false, _) if t.plain => "",
+            (false, false, _) => " ",
+        }
+    }
+
+    /// One of the brackets of `PR`, or what takes its place.
+    fn bracket(&self, bracket: &'static str) -> &'static str {
+        match (self.t.brackets, self.negative) {
+            (true, true) => bracket,
+            (true, false) if !self.t.plain => " ",
+            _ => "",
+        }
+    }
+
+    fn sign(&self, pattern: &str) -> &'static str {
+        let sign = if self.negative { "-" } else { "+" };
+        match pattern {
+            "S" if self.is_sign_behind() => sign,
+            "SG" => sign,
+            "MI" if self.negative => sign,
+            "PL" if !self.negative => sign,
+            "MI" | "PL" if !self.t.plain => " ",
+            _ => "",
+        }
+    }
+
+    fn write(&self) -> String {
+        let t = self.t;
+        let is_overflow = self.whole.len() > t.before;
+        let first = self.first_place();
+        let kept = self.kept_digits();
+        let mut out = String::new();
+        let mut place = 0;
+        let mut begun = false;
         let begin = |out: &mut String, begun: &mut bool| {
-            if std::mem::replace(begun, true) {
-                return;
-            }
-            match (self.negative, place_of_s.is_some(), own_sign) {
-                _ if s_behind => {}
-                (negative, false, true) if t.brackets => out.push_str(if negative {
-                    "<"
-                } else if t.plain {
-                    ""
-                } else {
-                    " "
-                }),
-                (_, false, true) => {}
-                (true, _, _) => out.push('-'),
-                (false, true, _) => out.push('+'),
-                (false, false, _) if t.plain => {}
-                (false, false, _) => out.push(' '),
+            if !std::mem::replace(begun, true) {
+                out.push_str(self.prefix());
             }
         };
         for item in &t.items {
             match item {
                 NumberToken::Text(text) => out.push_str(text),
-                NumberToken::Sign("S") if s_behind => {
-                    out.push(if self.negative { '-' } else { '+' })
-                }
-                NumberToken::Sign("SG") => out.push(if self.negative { '-' } else { '+' }),
-                NumberToken::Sign("MI") if self.negative => out.push('-'),
-                NumberToken::Sign("PL") if !self.negative => out.push('+'),
-                NumberToken::Sign("MI" | "PL") if !t.plain => out.push(' '),
-                NumberToken::Sign(_) => {}
-                NumberToken::Ordinal(large) => {
-                    if !self.negative && t.after == 0 {
-                        out.push_str(super::format_times::ordinal(
-                            if self.whole.is_empty() { "0" } else { self.whole },
-                            *large,
-                        ));
-                    }
+                NumberToken::Sign(pattern) => out.push_str(self.sign(pattern)),
+                NumberToken::Ordinal(large) if !self.negative && t.after == 0 => {
+                    let whole = if self.whole.is_empty() { "0" } else { self.whole };
+                    out.push_str(super::format_times::ordinal(whole, *large));
                 }
                 NumberToken::Comma if begun => out.push(','),
                 NumberToken::Comma if !t.plain => out.push(' '),
-                NumberToken::Comma => {}
+                NumberToken::Ordinal(_) | NumberToken::Comma => {}
                 NumberToken::Point | NumberToken::Digit { .. }
                     if self.whole == "NaN" && !is_overflow && place >= t.before => {}
                 NumberToken::Point if t.after == 0 && !is_overflow && t.plain => {}
@@ -323,15 +348,7 @@ impl NumberWriter<'_> {
                 }
             }
         }
-        if t.brackets {
-            out.push_str(if self.negative {
-                ">"
-            } else if t.plain {
-                ""
-            } else {
-                " "
-            });
-        }
+        out.push_str(self.bracket(">"));
         out
     }
 }

@@ -108,75 +108,65 @@ fn format(fields: &TimeFields, items: &[TimeToken]) -> Result<String> {
     Ok(out)
 }
 
+/// Whether an interval has this field.
+fn is_interval_field(name: &str) -> bool {
+    const FIELDS: [&str; 19] = [
+        "HH24", "HH12", "HH", "MI", "SS", "MS", "US", "SSSS", "SSSSS", "DD", "DDD", "MM", "CC",
+        "Q", "RM", "AM", "PM", "A.M.", "P.M.",
+    ];
+    FIELDS.contains(&name) || name.starts_with(['Y', 'F'])
+}
+
+/// A field before it is padded to its width, which FM prevents.
+enum FieldValue {
+    Number(i64, usize),
+    Word(String, usize),
+    Exact(Cow<'static, str>),
+}
+
 fn field(f: &TimeFields, name: &str, plain: bool) -> Result<Cow<'static, str>> {
-    let time = f.micros;
-    let (hour, minute, second) =
-        (time / SECOND / 3600, time / SECOND / 60 % 60, time / SECOND % 60);
-    let number = |value: i64, width: usize| {
-        let width = if plain { 0 } else { width + usize::from(value < 0) };
-        Ok(Cow::Owned(format!("{value:0width$}")))
-    };
-    let word = |word: &str, width: usize| {
-        Ok(Cow::Owned(if plain { word.to_owned() } else { format!("{word:<width$}") }))
-    };
-    if f.date.is_none()
-        && !matches!(
-            name,
-            "HH24"
-                | "HH12"
-                | "HH"
-                | "MI"
-                | "SS"
-                | "MS"
-                | "US"
-                | "SSSS"
-                | "SSSSS"
-                | "DD"
-                | "DDD"
-                | "MM"
-                | "CC"
-                | "Q"
-                | "RM"
-                | "AM"
-                | "PM"
-                | "A.M."
-                | "P.M."
-        )
-        && !name.starts_with(['Y', 'F'])
-    {
+    if f.date.is_none() && !is_interval_field(name) {
         return Err(Error::user(
             SqlState::INVALID_DATETIME,
             "invalid format specification for an interval value",
         )
         .with_hint("Intervals are not tied to specific calendar dates."));
     }
+    Ok(match date_field(f, name).unwrap_or_else(|| time_field(f, name)) {
+        FieldValue::Number(value, width) => {
+            let width = if plain { 0 } else { width + usize::from(value < 0) };
+            format!("{value:0width$}").into()
+        }
+        FieldValue::Word(word, _) if plain => word.into(),
+        FieldValue::Word(word, width) => format!("{word:<width$}").into(),
+        FieldValue::Exact(text) => text,
+    })
+}
+
+/// `word`, with dots if the field's name has them.
+fn dotted(name: &str, word: &'static str) -> FieldValue {
+    FieldValue::Exact(if name.contains('.') {
+        Cow::Owned(format!("{}.{}.", &word[..1], &word[1..]))
+    } else {
+        Cow::Borrowed(word)
+    })
+}
+
+/// `None` for a field of the time or the zone.
+fn date_field(f: &TimeFields, name: &str) -> Option<FieldValue> {
+    let number = FieldValue::Number;
+    let word = |word: &str, width: usize| FieldValue::Word(word.to_owned(), width);
+    let exact = |text: String| FieldValue::Exact(text.into());
     let month = MONTHS[(f.month - 1).clamp(0, 11) as usize];
     let day = DAYS[f.weekday() as usize % 7];
-    let dotted = |name: &str, word: &'static str| {
-        if name.contains('.') {
-            Cow::Owned(format!("{}.{}.", &word[..1], &word[1..]))
-        } else {
-            Cow::Borrowed(word)
-        }
-    };
     let year = if f.date.is_some() { shown_year(f.year) } else { f.year };
-    match name {
-        "AM" | "PM" | "A.M." | "P.M." => {
-            Ok(dotted(name, if hour.rem_euclid(24) >= 12 { "PM" } else { "AM" }))
-        }
-        "AD" | "BC" | "A.D." | "B.C." => Ok(dotted(name, if f.year <= 0 { "BC" } else { "AD" })),
-        "HH24" => number(hour, 2),
-        "HH12" | "HH" => number(if hour % 12 == 0 { 12 } else { hour % 12 }, 2),
-        "MI" => number(minute, 2),
-        "SS" => number(second, 2),
-        "MS" => Ok(format!("{:03}", time % SECOND / 1000).into()),
-        "US" => Ok(format!("{:06}", time % SECOND).into()),
-        "SSSS" | "SSSSS" => Ok((time / SECOND).to_string().into()),
+    Some(match name {
+        "AD" | "BC" | "A.D." | "B.C." => dotted(name, if f.year <= 0 { "BC" } else { "AD" }),
         "YYYY" => number(year, 4),
         "YYY" => number(year % 1000, 3),
         "YY" => number(year % 100, 2),
         "Y" => number(year % 10, 1),
-        "Y,YYY" => Ok(format!("{},{:03}", year / 1000, year % 1000).into()),
+        "Y,YYY" => exact(format!("{},{:03}", year / 1000, year % 1000)),
         "IYYY" => number(shown_year(f.iso().0), 4),
         "IYY" => number(shown_year(f.iso().0) % 1000, 3),
         "IY" => number(shown_year(f.iso().0) % 100, 2),
@@ -203,25 +193,44 @@ fn field(f: &TimeFields, name: &str, plain: bool) -> Result<Cow<'static, str>> {
         "W" => number((f.day - 1) / 7 + 1, 1),
         "CC" if f.date.is_none() => number(f.year / 100, 2),
         "CC" => number(if f.year > 0 { (f.year - 1) / 100 + 1 } else { f.year / 100 - 1 }, 2),
-        "J" => Ok((f.date.unwrap_or(0) + 2_440_588).to_string().into()),
-        "Q" => Ok(((f.month - 1) / 3 + 1).to_string().into()),
+        "J" => exact((f.date.unwrap_or(0) + 2_440_588).to_string()),
+        "Q" => exact(((f.month - 1) / 3 + 1).to_string()),
         "RM" if f.month == 0 => word(["I", "", "XII"][(f.year.signum() + 1) as usize], 4),
         "RM" => word(
             ROMAN[(if f.month < 0 { f.month } else { f.month - 1 }).rem_euclid(12) as usize],
             4,
         ),
-        "TZ" => Ok(f
-            .zone
-            .map(|(zone, instant)| zone.abbreviation_at(instant))
-            .unwrap_or_default()
-            .into()),
-        "OF" => Ok(offset_text(f.offset() / 60 * 60).into()),
-        "TZH" => Ok(offset_text(f.offset())[..3].to_owned().into()),
-        "TZM" => Ok(format!("{:02}", f.offset().abs() / 60 % 60).into()),
+        _ => return None,
+    })
+}
+
+fn time_field(f: &TimeFields, name: &str) -> FieldValue {
+    let number = FieldValue::Number;
+    let exact = |text: String| FieldValue::Exact(text.into());
+    let time = f.micros;
+    let hour = time / SECOND / 3600;
+    match name {
+        "AM" | "PM" | "A.M." | "P.M." => {
+            dotted(name, if hour.rem_euclid(24) >= 12 { "PM" } else { "AM" })
+        }
+        "HH24" => number(hour, 2),
+        "HH12" | "HH" => number(if hour % 12 == 0 { 12 } else { hour % 12 }, 2),
+        "MI" => number(time / SECOND / 60 % 60, 2),
+        "SS" => number(time / SECOND % 60, 2),
+        "MS" => exact(format!("{:03}", time % SECOND / 1000)),
+        "US" => exact(format!("{:06}", time % SECOND)),
+        "SSSS" | "SSSSS" => exact((time / SECOND).to_string()),
+        "TZ" => {
+            let abbreviation = f.zone.map(|(zone, instant)| zone.abbreviation_at(instant));
+            FieldValue::Exact(abbreviation.unwrap_or_default().into())
+        }
+        "OF" => exact(offset_text(f.offset() / 60 * 60)),
+        "TZH" => exact(offset_text(f.offset())[..3].to_owned()),
+        "TZM" => exact(format!("{:02}", f.offset().abs() / 60 % 60)),
         // FF1 to FF6.
         fraction => {
             let digits: usize = fraction[2..].parse().unwrap_or(6);
-            Ok(format!("{:06}", time % SECOND)[..digits].to_owned().into())
+            exact(format!("{:06}", time % SECOND)[..digits].to_owned())
         }
     }
 }

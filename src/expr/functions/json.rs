@@ -274,8 +274,8 @@ fn object_of_pairs(list: &ArrayRef) -> Result<Vec<u8>> {
     object_of(&keys, texts.iter().skip(1).step_by(2).map(|t| t.map(str::to_owned)))
 }
 
-pub(super) fn all() -> Vec<Overload> {
-    let mut all = functions! {
+fn operators() -> Vec<Overload> {
+    functions! {
         "->"(json: Jsonb, key: Text) -> Jsonb { json.get(key) }
         "->"(json: Jsonb, at: Int4) -> Jsonb { element(json, at) }
         "->>"(json: Jsonb, key: Text) -> Text { json.get(key).and_then(to_text) }
@@ -292,6 +292,11 @@ pub(super) fn all() -> Vec<Overload> {
         "-"(json: Jsonb, keys: TextList) -> Jsonb { without_keys(json, &strings(&keys).flatten().collect::<Vec<_>>()) }
         "-"(json: Jsonb, at: Int4) -> Jsonb { without_element(json, at) }
         "#-"(json: Jsonb, path: TextList) -> Jsonb { edit_at_path(json, &path, PathEdit::Delete) }
+    }
+}
+
+fn scalar_functions() -> Vec<Overload> {
+    functions! {
         "jsonb_array_length"(json: Jsonb) -> Int4 {
             match json.kind() {
                 json::JsonKind::Array => json.len() as i32,
@@ -345,11 +350,15 @@ pub(super) fn all() -> Vec<Overload> {
                 _ => return Err(invalid("cannot call jsonb_object_keys on a scalar")),
             }
         }
-    };
+    }
+}
+
+/// The functions that take any type or any number of arguments.
+fn polymorphic_functions() -> Vec<Overload> {
     let jsonb = ResultType::Type(ArgType::Jsonb);
     let new =
         |name, args, variadic, returns, kernel| Overload { name, args, variadic, returns, kernel };
-    all.extend([
+    vec![
         new("eddy_jsonb_object", &[ArgType::Any, ArgType::Any], false, jsonb, object_of_lists),
         new("jsonb_build_array", &[ArgType::Any], true, jsonb, build_array),
         new("jsonb_build_array", &[], false, jsonb, build_array),
@@ -376,7 +385,13 @@ pub(super) fn all() -> Vec<Overload> {
                 Ok(Text::finish(out))
             },
         ),
-    ]);
+    ]
+}
+
+pub(super) fn all() -> Vec<Overload> {
+    let mut all = operators();
+    all.extend(scalar_functions());
+    all.extend(polymorphic_functions());
     // A `json` argument is cast for these.
     all.extend(aliases(
         &all,

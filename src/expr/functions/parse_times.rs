@@ -101,23 +101,7 @@ fn read(text: &str, items: &[TimeToken]) -> Result<ParsedTimeFields> {
     for (i, item) in items.iter().enumerate() {
         let (name, plain, th) = match item {
             TimeToken::Text(text) => {
-                for c in text.chars() {
-                    if c.is_whitespace() || c.is_ascii_punctuation() {
-                        // Any separator or white space matches a separator of the template.
-                        let next = rest.trim_start();
-                        rest = match next.chars().next() {
-                            Some(s)
-                                if s.is_ascii_punctuation()
-                                    && !(matches!(s, '-' | '+') && is_signed(items.get(i + 1))) =>
-                            {
-                                &next[1..]
-                            }
-                            _ => next,
-                        };
-                    } else if let Some(s) = rest.chars().next() {
-                        rest = &rest[s.len_utf8()..];
-                    }
-                }
+                rest = after_literal(rest, text, items.get(i + 1));
                 continue;
             }
             TimeToken::Field { name, plain, ordinal, .. } => (*name, *plain, ordinal.is_some()),
@@ -127,51 +111,8 @@ fn read(text: &str, items: &[TimeToken]) -> Result<ParsedTimeFields> {
             found.is_partial = true;
             break;
         }
-        match name {
-            "AM" | "PM" | "A.M." | "P.M." => {
-                let words: &[&str] =
-                    if name.contains('.') { &["a.m.", "p.m."] } else { &["am", "pm"] };
-                found.afternoon = Some(one_of(&mut rest, words, None, name)? == 1);
-                found.is_twelve = true;
-                continue;
-            }
-            "AD" | "BC" | "A.D." | "B.C." => {
-                let words: &[&str] =
-                    if name.contains('.') { &["a.d.", "b.c."] } else { &["ad", "bc"] };
-                found.before_christ = one_of(&mut rest, words, None, name)? == 1;
-                continue;
-            }
-            "MONTH" | "Month" => {
-                found.month = Some(one_of(&mut rest, &MONTHS, None, name)? + 1);
-                continue;
-            }
-            "MON" | "Mon" => {
-                found.month = Some(one_of(&mut rest, &MONTHS, Some(3), name)? + 1);
-                continue;
-            }
-            "DAY" | "Day" => {
-                one_of(&mut rest, &DAYS, None, name)?;
-                continue;
-            }
-            "DY" | "Dy" => {
-                one_of(&mut rest, &DAYS, Some(3), name)?;
-                continue;
-            }
-            "RM" => {
-                // Longer numerals first.
-                let order = [7, 2, 6, 11, 1, 3, 5, 8, 10, 0, 4, 9];
-                let words = order.map(|i: usize| ROMAN[i]);
-                found.month =
-                    Some(order[one_of(&mut rest, &words, None, name)? as usize] as i64 + 1);
-                continue;
-            }
-            "TZ" | "OF" => {
-                let template = if name == "TZ" { "TZ" } else { "OF" };
-                return Err(Error::unsupported(format!(
-                    "formatting field \"{template}\" is only supported in to_char"
-                )));
-            }
-            _ => {}
+        if read_word(&mut rest, name, &mut found)? {
+            continue;
         }
         let limit = if is_number(items.get(i + 1)) && !plain || matches!(name, "MS" | "US") {
             width(name)
@@ -211,6 +152,69 @@ fn read(text: &str, items: &[TimeToken]) -> Result<ParsedTimeFields> {
     }
     found.is_partial |= !rest.trim().is_empty();
     Ok(found)
+}
+
+/// Skips the input that matches a literal of the template. `following` comes after the literal.
+fn after_literal<'a>(mut rest: &'a str, literal: &str, following: Option<&TimeToken>) -> &'a str {
+    for c in literal.chars() {
+        if c.is_whitespace() || c.is_ascii_punctuation() {
+            // Any separator or white space matches a separator of the template.
+            let next = rest.trim_start();
+            rest = match next.chars().next() {
+                Some(s)
+                    if s.is_ascii_punctuation()
+                        && !(matches!(s, '-' | '+') && is_signed(following)) =>
+                {
+                    &next[1..]
+                }
+                _ => next,
+            };
+        } else if let Some(s) = rest.chars().next() {
+            rest = &rest[s.len_utf8()..];
+        }
+    }
+    rest
+}
+
+/// Reads a field that is written in letters. Returns false for any other field.
+fn read_word(rest: &mut &str, name: &str, found: &mut ParsedTimeFields) -> Result<bool> {
+    match name {
+        "AM" | "PM" | "A.M." | "P.M." => {
+            let words: &[&str] = if name.contains('.') { &["a.m.", "p.m."] } else { &["am", "pm"] };
+            found.afternoon = Some(one_of(rest, words, None, name)? == 1);
+            found.is_twelve = true;
+        }
+        "AD" | "BC" | "A.D." | "B.C." => {
+            let words: &[&str] = if name.contains('.') { &["a.d.", "b.c."] } else { &["ad", "bc"] };
+            found.before_christ = one_of(rest, words, None, name)? == 1;
+        }
+        "MONTH" | "Month" => {
+            found.month = Some(one_of(rest, &MONTHS, None, name)? + 1);
+        }
+        "MON" | "Mon" => {
+            found.month = Some(one_of(rest, &MONTHS, Some(3), name)? + 1);
+        }
+        "DAY" | "Day" => {
+            one_of(rest, &DAYS, None, name)?;
+        }
+        "DY" | "Dy" => {
+            one_of(rest, &DAYS, Some(3), name)?;
+        }
+        "RM" => {
+            // Longer numerals first.
+            let order = [7, 2, 6, 11, 1, 3, 5, 8, 10, 0, 4, 9];
+            let words = order.map(|i: usize| ROMAN[i]);
+            found.month = Some(order[one_of(rest, &words, None, name)? as usize] as i64 + 1);
+        }
+        "TZ" | "OF" => {
+            let template = if name == "TZ" { "TZ" } else { "OF" };
+            return Err(Error::unsupported(format!(
+                "formatting field \"{template}\" is only supported in to_char"
+            )));
+        }
+        _ => return Ok(false),
+    }
+    Ok(true)
 }
 
 /// The result of matching a template against a whole string.

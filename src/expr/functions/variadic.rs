@@ -81,38 +81,104 @@ fn invalid(message: impl Into<String>) -> Error {
     Error::user(SqlState::INVALID_PARAMETER_VALUE, message)
 }
 
-/// `%[position$][-][width]type`.
-fn format(template: &str, t: &ArgumentTexts<'_>, row: usize) -> Result<String> {
-    let mut out = String::with_capacity(template.len() + 16);
-    let mut next = 1;
-    let mut rest = template;
-    let unterminated = || {
-        invalid("unterminated format() type specifier").with_hint("For a single \"%\" use \"%%\".")
-    };
-    // The number that the text begins with.
-    let number = |rest: &mut &str| -> Result<Option<usize>> {
-        let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-        let (number, after) = rest.split_at(digits);
-        *rest = after;
-        if digits == 0 {
-            Ok(None)
-        } else {
-            number
-                .parse()
-                .map(Some)
-                .map_err(|_| Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "number is out of range"))
-        }
-    };
-    let argument = |position: usize| {
+fn unterminated() -> Error {
+    invalid("unterminated format() type specifier").with_hint("For a single \"%\" use \"%%\".")
+}
+
+/// Takes the number that the text begins with.
+fn take_number(rest: &mut &str) -> Result<Option<usize>> {
+    let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
+    let (number, after) = rest.split_at(digits);
+    *rest = after;
+    if digits == 0 {
+        Ok(None)
+    } else {
+        number
+            .parse()
+            .map(Some)
+            .map_err(|_| Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "number is out of range"))
+    }
+}
+
+/// The arguments of `format()` in one row.
+struct FormatArguments<'a, 't> {
+    texts: &'a ArgumentTexts<'t>,
+    row: usize,
+    /// The one after the argument that was used last.
+    next: usize,
+}
+
+impl FormatArguments<'_, '_> {
+    /// The argument at a position, or else the next one.
+    fn take(&mut self, position: Option<usize>) -> Result<Option<String>> {
+        let position = position.unwrap_or(self.next);
         if position == 0 {
             return Err(invalid("format specifies argument 0, but arguments are numbered from 1"));
         }
-        if position >= t.columns.len() {
-            Err(invalid("too few arguments for format()"))
-        } else {
-            Ok(t.get(position, row))
+        if position >= self.texts.columns.len() {
+            return Err(invalid("too few arguments for format()"));
         }
-    };
+        self.next = position + 1;
+        Ok(self.texts.get(position, self.row))
+    }
+}
+
+/// `%[position$][-][width]type`.
+struct FormatSpecifier {
+    position: Option<usize>,
+    on_the_left: bool,
+    width: usize,
+    letter: char,
+}
+
+/// Takes a specifier from the text after its `%`.
+fn take_specifier(
+    rest: &mut &str,
+    arguments: &mut FormatArguments<'_, '_>,
+) -> Result<FormatSpecifier> {
+    let mut position = None;
+    let mut width = take_number(rest)?;
+    if let Some(after) = rest.strip_prefix('$') {
+        *rest = after;
+        position = Some(width.take().ok_or_else(unterminated)?);
+    }
+    let mut on_the_left = false;
+    while let Some(after) = rest.strip_prefix('-') {
+        on_the_left = true;
+        *rest = after;
+    }
+    if let Some(after) = rest.strip_prefix('*') {
+        *rest = after;
+        let from = take_number(rest)?;
+        if from.is_some() {
+            *rest = rest
+                .strip_prefix('$')
+                .ok_or_else(|| invalid("width argument position must be ended by \"$\""))?;
+        }
+        let given: i64 = arguments
+            .take(from)?
+            .as_deref()
+            .unwrap_or("0")
+            .parse()
+            .map_err(|_| invalid("width must be a number"))?;
+        on_the_left |= given < 0;
+        width = Some(given.unsigned_abs() as usize);
+    } else if width.is_none() {
+        width = take_number(rest)?;
+    }
+    let letter = rest.chars().next().ok_or_else(unterminated)?;
+    *rest = &rest[letter.len_utf8()..];
+    if !matches!(letter, 's' | 'I' | 'L') {
+        return Err(invalid(format!("unrecognized format() type specifier \"{letter}\""))
+            .with_hint("For a single \"%\" use \"%%\"."));
+    }
+    Ok(FormatSpecifier { position, on_the_left, width: width.unwrap_or(0), letter })
+}
+
+fn format(template: &str, t: &ArgumentTexts<'_>, row: usize) -> Result<String> {
+    let mut out = String::with_capacity(template.len() + 16);
+    let mut arguments = FormatArguments { texts: t, row, next: 1 };
+    let mut rest = template;
     while let Some(at) = rest.find('%') {
         out.push_str(&rest[..at]);
         rest = &rest[at + 1..];
@@ -121,47 +187,9 @@ fn format(template: &str, t: &ArgumentTexts<'_>, row: usize) -> Result<String> {
             rest = after;
             continue;
         }
-        let (mut position, mut width) = (None, number(&mut rest)?);
-        if let Some(after) = rest.strip_prefix('$') {
-            rest = after;
-            position = Some(width.take().ok_or_else(unterminated)?);
-        }
-        let mut on_the_left = false;
-        while let Some(after) = rest.strip_prefix('-') {
-            (on_the_left, rest) = (true, after);
-        }
-        if let Some(after) = rest.strip_prefix('*') {
-            rest = after;
-            let from = number(&mut rest)?;
-            let place = match from {
-                Some(from) => {
-                    rest = rest
-                        .strip_prefix('$')
-                        .ok_or_else(|| invalid("width argument position must be ended by \"$\""))?;
-                    from
-                }
-                None => next,
-            };
-            next = place + 1;
-            let given: i64 = argument(place)?
-                .as_deref()
-                .unwrap_or("0")
-                .parse()
-                .map_err(|_| invalid("width must be a number"))?;
-            on_the_left |= given < 0;
-            width = Some(given.unsigned_abs() as usize);
-        } else if width.is_none() {
-            width = number(&mut rest)?;
-        }
-        let letter = rest.chars().next().ok_or_else(unterminated)?;
-        rest = &rest[letter.len_utf8()..];
-        let place = position.unwrap_or(next);
-        next = place + 1;
-        if !matches!(letter, 's' | 'I' | 'L') {
-            return Err(invalid(format!("unrecognized format() type specifier \"{letter}\""))
-                .with_hint("For a single \"%\" use \"%%\"."));
-        }
-        let value = match (letter, argument(place)?) {
+        let FormatSpecifier { position, on_the_left, width, letter } =
+            take_specifier(&mut rest, &mut arguments)?;
+        let value = match (letter, arguments.take(position)?) {
             ('I', None) => {
                 return Err(Error::user(
                     SqlState::NULL_NOT_ALLOWED,
@@ -173,7 +201,6 @@ fn format(template: &str, t: &ArgumentTexts<'_>, row: usize) -> Result<String> {
             ('L', Some(text)) => quote_literal(&text),
             (_, text) => text.unwrap_or_default(),
         };
-        let width = width.unwrap_or(0);
         if width > 1 << 28 {
             return Err(super::text::too_long());
         }
