@@ -309,6 +309,46 @@ fn query_of(c: &mut TokenCursor<'_>, length: usize) -> Result<(Box<ast::Query>, 
     Ok((query, c.text()[start..c.byte()].trim_end().to_string()))
 }
 
+impl CreateTree {
+    /// A statement without any clause.
+    fn named(kind: RelationKind, name: ObjectName) -> Self {
+        CreateTree {
+            or_replace: false,
+            kind,
+            temporary: false,
+            is_dropped_at_commit: false,
+            if_not_exists: false,
+            name,
+            columns: Vec::new(),
+            primary_key: Vec::new(),
+            key_name: None,
+            constraints: Vec::new(),
+            likes: Vec::new(),
+            on_duplicate: None,
+            has_no_data: false,
+            is_unlogged: false,
+            append_only: false,
+            distributed_by: Vec::new(),
+            watermark: None,
+            time_options: BTreeMap::new(),
+            emits_on_close: false,
+            options: BTreeMap::new(),
+            format: String::new(),
+            encode: String::new(),
+            encode_options: BTreeMap::new(),
+            from: None,
+            captured: None,
+            has_star: false,
+            into: None,
+            query: None,
+            without_columns: None,
+            after_encoding: None,
+            zone: None,
+            options_at: None,
+        }
+    }
+}
+
 fn parse_relation(
     c: &mut TokenCursor<'_>,
     kind: RelationKind,
@@ -316,40 +356,7 @@ fn parse_relation(
 ) -> Result<CreateTree> {
     let if_not_exists = c.if_not_exists();
     let name = c.object_name()?;
-    let mut tree = CreateTree {
-        or_replace: false,
-        kind,
-        temporary,
-        is_dropped_at_commit: false,
-        if_not_exists,
-        name,
-        columns: Vec::new(),
-        primary_key: Vec::new(),
-        key_name: None,
-        constraints: Vec::new(),
-        likes: Vec::new(),
-        on_duplicate: None,
-        has_no_data: false,
-        is_unlogged: false,
-        append_only: false,
-        distributed_by: Vec::new(),
-        watermark: None,
-        time_options: BTreeMap::new(),
-        emits_on_close: false,
-        options: BTreeMap::new(),
-        format: String::new(),
-        encode: String::new(),
-        encode_options: BTreeMap::new(),
-        from: None,
-        captured: None,
-        has_star: false,
-        into: None,
-        query: None,
-        without_columns: None,
-        after_encoding: None,
-        zone: None,
-        options_at: None,
-    };
+    let mut tree = CreateTree { temporary, if_not_exists, ..CreateTree::named(kind, name) };
     let has_list = kind != RelationKind::Sink && c.at(&Token::LParen);
     let columns_at = c.byte() + usize::from(has_list);
     if has_list {
@@ -359,99 +366,125 @@ fn parse_relation(
     tree.options_at =
         tree.watermark.as_ref().map(|_| c.byte().min(c.byte_range().1) - c.byte_range().0);
     let has_no_columns = tree.columns.is_empty() && tree.likes.is_empty();
-    let others =
-        if tree.primary_key.is_empty() && tree.watermark.is_none() && tree.constraints.is_empty() {
-            ""
-        } else {
-            ", "
+    let has_other_elements =
+        !tree.primary_key.is_empty() || tree.watermark.is_some() || !tree.constraints.is_empty();
+    while parse_table_clause(c, &mut tree)?
+        || parse_connector_clause(c, &mut tree)?
+        || parse_input_clause(c, &mut tree)?
+    {}
+    if has_no_columns && discovers_columns(&tree) {
+        let (start, end) = c.byte_range();
+        let after = &c.text()[columns_at..end];
+        // `*` stands for the discovered columns.
+        let star = after
+            .trim_start()
+            .strip_prefix('*')
+            .map(|rest| rest.trim_start().trim_start_matches(','));
+        let (before, after) = (&c.text()[start..columns_at], star.unwrap_or(after));
+        let others = if has_other_elements { ", " } else { "" };
+        let (open, close) = if has_list { ("", others) } else { (" (", ")") };
+        tree.without_columns = Some((format!("{before}{open}"), format!("{close}{after}")));
+    }
+    Ok(tree)
+}
+
+/// Parses one clause about the table itself, if one is next.
+fn parse_table_clause(c: &mut TokenCursor<'_>, tree: &mut CreateTree) -> Result<bool> {
+    let kind = tree.kind;
+    let temporary = tree.temporary;
+    if c.eat_words(&["append", "only"]) && kind == RelationKind::Table {
+        tree.append_only = true;
+    } else if kind == RelationKind::Table && c.eat_words(&["distributed", "by"]) {
+        tree.distributed_by = name_list(c)?;
+    } else if temporary && c.eat_words(&["on", "commit", "preserve", "rows"]) {
+    } else if temporary && c.eat_words(&["on", "commit", "drop"]) {
+        tree.is_dropped_at_commit = true;
+    } else if temporary && c.at_words(&["on", "commit"]) {
+        return Err(c
+            .refuse("ON COMMIT DELETE ROWS")
+            .with_hint("Use ON COMMIT DROP, or TRUNCATE the table."));
+    } else if kind == RelationKind::Table && c.eat_words(&["on", "conflict"]) {
+        tree.on_duplicate = Some(on_duplicate(c)?);
+    } else if c.at_words(&["with", "version", "column"]) {
+        return Err(c
+            .refuse("WITH VERSION COLUMN")
+            .with_hint("Use INSERT ... ON CONFLICT DO UPDATE ... WHERE."));
+    } else if c.at_words(&["inherits"]) || c.at_words(&["partition"]) {
+        return Err(c.refuse("table inheritance or partitioning"));
+    } else {
+        return Ok(false);
+    }
+    Ok(true)
+}
+
+/// Parses INCLUDE, WITH, EMIT or FORMAT, if one is next.
+fn parse_connector_clause(c: &mut TokenCursor<'_>, tree: &mut CreateTree) -> Result<bool> {
+    let kind = tree.kind;
+    if kind != RelationKind::Sink && c.eat_words(&["include"]) {
+        include(c, tree)?;
+    } else if c.eat_words(&["with"]) {
+        tree.options_at = (kind == RelationKind::Sink || tree.watermark.is_some())
+            .then(|| c.byte() - c.byte_range().0);
+        tree.options.extend(options(c)?);
+        let is_about_time = |name: &str| {
+            kind != RelationKind::Sink
+                && (name.starts_with("watermark.") || name == "retention_seconds")
         };
-    loop {
-        if c.eat_words(&["append", "only"]) && kind == RelationKind::Table {
-            tree.append_only = true;
-        } else if kind == RelationKind::Table && c.eat_words(&["distributed", "by"]) {
-            tree.distributed_by = name_list(c)?;
-        } else if temporary && c.eat_words(&["on", "commit", "preserve", "rows"]) {
-        } else if temporary && c.eat_words(&["on", "commit", "drop"]) {
-            tree.is_dropped_at_commit = true;
-        } else if temporary && c.at_words(&["on", "commit"]) {
-            return Err(c
-                .refuse("ON COMMIT DELETE ROWS")
-                .with_hint("Use ON COMMIT DROP, or TRUNCATE the table."));
-        } else if kind == RelationKind::Table && c.eat_words(&["on", "conflict"]) {
-            tree.on_duplicate = Some(on_duplicate(c)?);
-        } else if c.at_words(&["with", "version", "column"]) {
-            return Err(c
-                .refuse("WITH VERSION COLUMN")
-                .with_hint("Use INSERT ... ON CONFLICT DO UPDATE ... WHERE."));
-        } else if c.at_words(&["inherits"]) || c.at_words(&["partition"]) {
-            return Err(c.refuse("table inheritance or partitioning"));
-        } else if kind != RelationKind::Sink && c.eat_words(&["include"]) {
-            include(c, &mut tree)?;
-        } else if c.eat_words(&["with"]) {
-            tree.options_at = (kind == RelationKind::Sink || tree.watermark.is_some())
-                .then(|| c.byte() - c.byte_range().0);
-            tree.options.extend(options(c)?);
-            let is_about_time = |name: &str| {
-                kind != RelationKind::Sink
-                    && (name.starts_with("watermark.") || name == "retention_seconds")
-            };
-            tree.time_options.extend(tree.options.extract_if(.., |name, _| is_about_time(name)));
-            tree.zone = tree.options_at.and_then(|_| tree.options.remove("timezone")).or(tree.zone);
-        } else if kind == RelationKind::Sink
-            && (c.at_words(&EMIT_ON_CLOSE) || c.at_words(&EMIT_IMMEDIATELY))
-        {
-            tree.emits_on_close = parse_emit(c);
-        } else if c.eat_words(&["format"]) {
-            tree.format = c.identifier()?.to_lowercase();
-            if c.eat_words(&["encode"]) {
-                tree.encode = c.identifier()?.to_lowercase();
-                tree.after_encoding = Some(c.byte_range().1.saturating_sub(c.byte()));
-                if c.at(&Token::LParen) {
-                    tree.encode_options = options(c)?;
-                }
+        tree.time_options.extend(tree.options.extract_if(.., |name, _| is_about_time(name)));
+        tree.zone =
+            tree.options_at.and_then(|_| tree.options.remove("timezone")).or(tree.zone.take());
+    } else if kind == RelationKind::Sink
+        && (c.at_words(&EMIT_ON_CLOSE) || c.at_words(&EMIT_IMMEDIATELY))
+    {
+        tree.emits_on_close = parse_emit(c);
+    } else if c.eat_words(&["format"]) {
+        tree.format = c.identifier()?.to_lowercase();
+        if c.eat_words(&["encode"]) {
+            tree.encode = c.identifier()?.to_lowercase();
+            tree.after_encoding = Some(c.byte_range().1.saturating_sub(c.byte()));
+            if c.at(&Token::LParen) {
+                tree.encode_options = options(c)?;
             }
-        } else if kind == RelationKind::Sink && c.eat_words(&["from"]) {
-            tree.from = Some(c.object_name()?);
-        } else if kind == RelationKind::Table && c.eat_words(&["from"]) {
+        }
+    } else {
+        return Ok(false);
+    }
+    Ok(true)
+}
+
+/// Parses FROM, INTO or AS, if one is next.
+fn parse_input_clause(c: &mut TokenCursor<'_>, tree: &mut CreateTree) -> Result<bool> {
+    match tree.kind {
+        RelationKind::Sink if c.eat_words(&["from"]) => tree.from = Some(c.object_name()?),
+        RelationKind::Table if c.eat_words(&["from"]) => {
             let source = c.object_name()?;
             c.expect_words(&["table"])?;
             tree.captured = Some((source, c.string()?));
-        } else if kind == RelationKind::Sink && c.eat_words(&["into"]) {
-            tree.into = Some((
-                c.object_name()?,
-                if c.at(&Token::LParen) { name_list(c)? } else { Vec::new() },
-            ));
-        } else if kind == RelationKind::Sink && c.eat_words(&["as"]) {
-            tree.query = Some(sink_query(c)?);
-        } else if kind == RelationKind::Table && c.at_words(&["as"]) {
-            c.eat_words(&["as"]);
+        }
+        RelationKind::Sink if c.eat_words(&["into"]) => {
+            let table = c.object_name()?;
+            let columns = if c.at(&Token::LParen) { name_list(c)? } else { Vec::new() };
+            tree.into = Some((table, columns));
+        }
+        RelationKind::Sink if c.eat_words(&["as"]) => tree.query = Some(sink_query(c)?),
+        RelationKind::Table if c.eat_words(&["as"]) => {
             tree.query = Some(parse_query(c)?);
             tree.has_no_data = has_no_data(c);
-        } else {
-            let has_schema = ["schema.registry", "schema.location"]
-                .iter()
-                .any(|name| tree.encode_options.contains_key(*name));
-            let has_connector =
-                ["connector", "connection"].iter().any(|name| tree.options.contains_key(*name));
-            let may_sample = has_connector && (tree.has_star || tree.columns.is_empty());
-            if has_no_columns
-                && kind != RelationKind::Sink
-                && (has_schema || may_sample || tree.captured.is_some())
-            {
-                let (start, end) = c.byte_range();
-                let after = &c.text()[columns_at..end];
-                // `*` stands for the discovered columns.
-                let star = after
-                    .trim_start()
-                    .strip_prefix('*')
-                    .map(|rest| rest.trim_start().trim_start_matches(','));
-                let (before, after) = (&c.text()[start..columns_at], star.unwrap_or(after));
-                let (open, close) = if has_list { ("", others) } else { (" (", ")") };
-                tree.without_columns = Some((format!("{before}{open}"), format!("{close}{after}")));
-            }
-            return Ok(tree);
         }
+        _ => return Ok(false),
     }
+    Ok(true)
+}
+
+/// Whether a schema, a sample or an upstream table can supply the columns.
+fn discovers_columns(tree: &CreateTree) -> bool {
+    let has_schema = ["schema.registry", "schema.location"]
+        .iter()
+        .any(|name| tree.encode_options.contains_key(*name));
+    let has_connector =
+        ["connector", "connection"].iter().any(|name| tree.options.contains_key(*name));
+    let may_sample = has_connector && (tree.has_star || tree.columns.is_empty());
+    tree.kind != RelationKind::Sink && (has_schema || may_sample || tree.captured.is_some())
 }
 
 /// `INCLUDE offset AS name`: a column for what a message carries besides its value. The connector

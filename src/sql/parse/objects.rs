@@ -264,6 +264,34 @@ fn parse_parallelism(c: &mut TokenCursor<'_>) -> Result<Option<ObjectTree>> {
     Ok(Some(ObjectTree::Parallelism { kind, name, shards, if_exists }))
 }
 
+/// A rule of the grammar. It returns `None` for another statement.
+type ObjectRule = fn(&mut TokenCursor<'_>) -> Result<Option<ObjectTree>>;
+
+/// The first rule that matches wins.
+const RULES: &[ObjectRule] = &[
+    parse_rename,
+    |c| Ok(parse_relocation(c)),
+    |c| Ok(privileges::parse_privileges(c)?.map(ObjectTree::Privileges)),
+    refuse_view_options,
+    parse_secret,
+    parse_connection,
+    |c| Ok(roles::parse_role(c)?.map(ObjectTree::Role)),
+    parse_replay,
+    parse_refresh,
+    parse_comment,
+    parse_create_subscription,
+    parse_domain,
+    parse_sequence,
+    parse_backfill_rate_limit,
+    parse_parallelism,
+    |c| Ok(index::parse_index(c)?.map(ObjectTree::CreateIndex)),
+    |c| Ok(alter::parse_alter(c)?.map(ObjectTree::AlterTable)),
+    parse_drop_secret_or_connection,
+    |c| parse_alter_connector(c, "source", RelationKind::Source),
+    |c| parse_alter_connector(c, "table", RelationKind::Table),
+    |c| parse_alter_connector(c, "sink", RelationKind::Sink),
+];
+
 /// `None` if this is another statement.
 pub(super) fn parse_object(c: &mut TokenCursor<'_>) -> Result<Option<StatementTree>> {
     if let Some(capture) = super::cdc::parse_cdc(c)? {
@@ -272,20 +300,29 @@ pub(super) fn parse_object(c: &mut TokenCursor<'_>) -> Result<Option<StatementTr
     if let Some(function) = super::functions::parse(c)? {
         return Ok(Some(function));
     }
-    if let Some(renamed) = parse_rename(c)?.or_else(|| parse_relocation(c)) {
-        return Ok(tree(renamed));
+    for rule in RULES {
+        if let Some(object) = rule(c)? {
+            return Ok(tree(object));
+        }
     }
-    if let Some(privileges) = privileges::parse_privileges(c)? {
-        return Ok(tree(ObjectTree::Privileges(privileges)));
+    Ok(None)
+}
+
+fn refuse_view_options(c: &mut TokenCursor<'_>) -> Result<Option<ObjectTree>> {
+    let opens_options = |pair: &[TokenWithSpan]| {
+        let Token::Word(word) = &pair[0].token else { return false };
+        pair[1].token == Token::LParen
+            && matches!(word.value.to_lowercase().as_str(), "set" | "reset")
+    };
+    if c.at_words(&["alter", "view"]) && c.rest().windows(2).any(opens_options) {
+        return Err(c
+            .refuse("ALTER VIEW ... SET or RESET of options")
+            .with_hint("Use CREATE OR REPLACE VIEW ... WITH (...)."));
     }
-    if c.at_words(&["alter", "view"])
-        && c.rest().windows(2).any(|pair| {
-            pair[1].token == Token::LParen
-                && matches!(&pair[0].token, Token::Word(word) if ["set", "reset"].contains(&word.value.to_lowercase().as_str()))
-        })
-    {
-        return Err(c.refuse("ALTER VIEW ... SET or RESET of options").with_hint("Use CREATE OR REPLACE VIEW ... WITH (...)."));
-    }
+    Ok(None)
+}
+
+fn parse_secret(c: &mut TokenCursor<'_>) -> Result<Option<ObjectTree>> {
     if c.eat_words(&["create", "secret"]) {
         let if_not_exists = c.if_not_exists();
         let name = c.identifier()?;
@@ -296,179 +333,188 @@ pub(super) fn parse_object(c: &mut TokenCursor<'_>) -> Result<Option<StatementTr
             }
         }
         c.expect_words(&["as"])?;
-        return Ok(tree(ObjectTree::SetSecret {
-            name,
-            value: c.string()?,
-            replace: false,
-            if_not_exists,
-        }));
+        let value = c.string()?;
+        return Ok(Some(ObjectTree::SetSecret { name, value, replace: false, if_not_exists }));
     }
     if c.eat_words(&["alter", "secret"]) {
         let name = c.identifier()?;
         c.expect_words(&["as"])?;
-        return Ok(tree(ObjectTree::SetSecret {
+        let value = c.string()?;
+        return Ok(Some(ObjectTree::SetSecret {
             name,
-            value: c.string()?,
+            value,
             replace: true,
             if_not_exists: false,
         }));
     }
-    if c.eat_words(&["create", "connection"]) {
-        let if_not_exists = c.if_not_exists();
-        let name = c.identifier()?;
-        c.expect_words(&["with"])?;
-        return Ok(tree(ObjectTree::CreateConnection {
-            name,
-            options: options(c)?,
-            if_not_exists,
-        }));
+    Ok(None)
+}
+
+fn parse_connection(c: &mut TokenCursor<'_>) -> Result<Option<ObjectTree>> {
+    if !c.eat_words(&["create", "connection"]) {
+        return Ok(None);
     }
-    if let Some(role) = roles::parse_role(c)? {
-        return Ok(tree(ObjectTree::Role(role)));
-    }
+    let if_not_exists = c.if_not_exists();
+    let name = c.identifier()?;
+    c.expect_words(&["with"])?;
+    Ok(Some(ObjectTree::CreateConnection { name, options: options(c)?, if_not_exists }))
+}
+
+fn parse_replay(c: &mut TokenCursor<'_>) -> Result<Option<ObjectTree>> {
     let is_late = c.eat_words(&["replay", "late", "rows", "of"]);
-    if is_late || c.eat_words(&["replay", "errors", "of"]) {
-        let from = c.object_name()?;
-        let into = if c.eat_words(&["into"]) { Some(c.object_name()?) } else { None };
-        let condition = if c.eat_words(&["where"]) {
-            let start = c.byte();
-            c.skip_all();
-            Some(c.text()[start..c.byte()].to_owned())
-        } else {
-            None
-        };
-        return Ok(tree(ObjectTree::Replay { is_late, from, into, condition }));
+    if !is_late && !c.eat_words(&["replay", "errors", "of"]) {
+        return Ok(None);
     }
-    if c.eat_words(&["refresh", "materialized", "view"]) {
-        c.eat_words(&["concurrently"]);
-        let name = c.object_name()?;
-        if c.eat_words(&["with"]) {
-            c.eat_words(&["no"]);
-            c.expect_words(&["data"])?;
-        }
-        return Ok(tree(ObjectTree::Refresh { name }));
+    let from = c.object_name()?;
+    let into = if c.eat_words(&["into"]) { Some(c.object_name()?) } else { None };
+    let condition = if c.eat_words(&["where"]) {
+        let start = c.byte();
+        c.skip_all();
+        Some(c.text()[start..c.byte()].to_owned())
+    } else {
+        None
+    };
+    Ok(Some(ObjectTree::Replay { is_late, from, into, condition }))
+}
+
+fn parse_refresh(c: &mut TokenCursor<'_>) -> Result<Option<ObjectTree>> {
+    if !c.eat_words(&["refresh", "materialized", "view"]) {
+        return Ok(None);
     }
+    c.eat_words(&["concurrently"]);
+    let name = c.object_name()?;
+    if c.eat_words(&["with"]) {
+        c.eat_words(&["no"]);
+        c.expect_words(&["data"])?;
+    }
+    Ok(Some(ObjectTree::Refresh { name }))
+}
+
+fn parse_comment(c: &mut TokenCursor<'_>) -> Result<Option<ObjectTree>> {
     if c.eat_words(&["comment", "on", "constraint"]) {
         let constraint = c.identifier()?;
         c.expect_words(&["on"])?;
         let table = c.object_name()?;
-        c.expect_words(&["is"])?;
-        let text = if c.eat_words(&["null"]) { None } else { Some(c.string()?) };
-        return Ok(tree(ObjectTree::ConstraintComment { table, constraint, text }));
+        let text = parse_comment_text(c)?;
+        return Ok(Some(ObjectTree::ConstraintComment { table, constraint, text }));
     }
-    if c.eat_words(&["comment", "on"]) {
-        let kinds = [
-            (&["materialized", "view"][..], Some(RelationKind::MaterializedView)),
-            (&["table"], Some(RelationKind::Table)),
-            (&["view"], Some(RelationKind::View)),
-            (&["source"], Some(RelationKind::Source)),
-            (&["sink"], Some(RelationKind::Sink)),
-            (&["sequence"], Some(RelationKind::Sequence)),
-            (&["index"], Some(RelationKind::Index)),
-            (&["subscription"], Some(RelationKind::Subscription)),
-            (&["type"], Some(RelationKind::Type)),
-            (&["domain"], Some(RelationKind::Type)),
-            (&["column"], None),
-        ];
-        let Some((_, kind)) = kinds.into_iter().find(|(words, _)| c.eat_words(words)) else {
-            return Err(c.refuse(&format!(
-                "COMMENT ON {}",
-                c.peek_word().unwrap_or_default().to_uppercase()
-            )));
-        };
-        let name = c.object_name()?;
-        c.expect_words(&["is"])?;
-        let text = if c.eat_words(&["null"]) { None } else { Some(c.string()?) };
-        return Ok(tree(ObjectTree::Comment { kind, name, text }));
+    if !c.eat_words(&["comment", "on"]) {
+        return Ok(None);
     }
-    if c.eat_words(&["create", "subscription"]) {
-        return Ok(tree(ObjectTree::CreateSubscription(parse_subscription(c)?)));
+    let kinds = [
+        (&["materialized", "view"][..], Some(RelationKind::MaterializedView)),
+        (&["table"], Some(RelationKind::Table)),
+        (&["view"], Some(RelationKind::View)),
+        (&["source"], Some(RelationKind::Source)),
+        (&["sink"], Some(RelationKind::Sink)),
+        (&["sequence"], Some(RelationKind::Sequence)),
+        (&["index"], Some(RelationKind::Index)),
+        (&["subscription"], Some(RelationKind::Subscription)),
+        (&["type"], Some(RelationKind::Type)),
+        (&["domain"], Some(RelationKind::Type)),
+        (&["column"], None),
+    ];
+    let Some((_, kind)) = kinds.into_iter().find(|(words, _)| c.eat_words(words)) else {
+        return Err(
+            c.refuse(&format!("COMMENT ON {}", c.peek_word().unwrap_or_default().to_uppercase()))
+        );
+    };
+    let name = c.object_name()?;
+    Ok(Some(ObjectTree::Comment { kind, name, text: parse_comment_text(c)? }))
+}
+
+fn parse_comment_text(c: &mut TokenCursor<'_>) -> Result<Option<String>> {
+    c.expect_words(&["is"])?;
+    if c.eat_words(&["null"]) { Ok(None) } else { Ok(Some(c.string()?)) }
+}
+
+fn parse_create_subscription(c: &mut TokenCursor<'_>) -> Result<Option<ObjectTree>> {
+    if !c.eat_words(&["create", "subscription"]) {
+        return Ok(None);
     }
-    if c.eat_words(&["create", "domain"]) {
-        let name = c.object_name()?;
-        c.eat_words(&["as"]);
-        let mut constraints = Vec::new();
-        let column = super::create::parse_column_type(
-            c,
-            super::LocatedName { name: "value".into(), position: 0 },
-            &mut constraints,
-        )?;
-        return Ok(tree(ObjectTree::CreateDomain { name, column: Box::new(column), constraints }));
+    Ok(Some(ObjectTree::CreateSubscription(parse_subscription(c)?)))
+}
+
+fn parse_domain(c: &mut TokenCursor<'_>) -> Result<Option<ObjectTree>> {
+    if !c.eat_words(&["create", "domain"]) {
+        return Ok(None);
     }
+    let name = c.object_name()?;
+    c.eat_words(&["as"]);
+    let mut constraints = Vec::new();
+    let column = super::create::parse_column_type(
+        c,
+        super::LocatedName { name: "value".into(), position: 0 },
+        &mut constraints,
+    )?;
+    Ok(Some(ObjectTree::CreateDomain { name, column: Box::new(column), constraints }))
+}
+
+fn parse_sequence(c: &mut TokenCursor<'_>) -> Result<Option<ObjectTree>> {
     if c.eat_words(&["create", "sequence"]) {
         let if_not_exists = c.if_not_exists();
         let name = c.object_name()?;
-        return Ok(tree(ObjectTree::CreateSequence {
-            name,
-            options: parse_options(c)?,
-            if_not_exists,
-        }));
+        let options = parse_options(c)?;
+        return Ok(Some(ObjectTree::CreateSequence { name, options, if_not_exists }));
     }
     if c.eat_words(&["alter", "sequence"]) {
         let if_exists = c.eat_words(&["if", "exists"]);
         let name = c.object_name()?;
-        return Ok(tree(ObjectTree::AlterSequence { name, options: parse_options(c)?, if_exists }));
+        return Ok(Some(ObjectTree::AlterSequence { name, options: parse_options(c)?, if_exists }));
     }
-    if let Some(altered) = parse_backfill_rate_limit(c)? {
-        return Ok(tree(altered));
-    }
-    if let Some(altered) = parse_parallelism(c)? {
-        return Ok(tree(altered));
-    }
-    if let Some(index) = index::parse_index(c)? {
-        return Ok(tree(ObjectTree::CreateIndex(index)));
-    }
-    if let Some(altered) = alter::parse_alter(c)? {
-        return Ok(tree(ObjectTree::AlterTable(altered)));
-    }
+    Ok(None)
+}
+
+fn parse_drop_secret_or_connection(c: &mut TokenCursor<'_>) -> Result<Option<ObjectTree>> {
     for (what, secret) in [("secret", true), ("connection", false)] {
         if c.eat_words(&["drop", what]) {
             let if_exists = c.eat_words(&["if", "exists"]);
-            return Ok(tree(ObjectTree::Drop { secret, name: c.identifier()?, if_exists }));
-        }
-    }
-    for (what, kind) in [
-        ("source", RelationKind::Source),
-        ("table", RelationKind::Table),
-        ("sink", RelationKind::Sink),
-    ] {
-        if c.at_words(&["alter", what])
-            && let Some((name, verb)) = named_and(c, &["pause", "resume"])
-        {
-            let changes = BTreeMap::from([(
-                "paused".to_owned(),
-                (verb == "pause").then(|| "true".to_owned()),
-            )]);
-            return Ok(tree(ObjectTree::Configure { kind, name, changes }));
-        }
-        if c.at_words(&["alter", what])
-            && kind != RelationKind::Sink
-            && let Some((name, _)) = named_and(c, &["refresh schema"])
-        {
-            return Ok(tree(ObjectTree::RefreshSchema { kind, name }));
-        }
-        let sets = c
-            .rest()
-            .iter()
-            .skip(2)
-            .take(6)
-            .any(|t| matches!(&t.token, Token::Word(w) if w.value.eq_ignore_ascii_case("set")));
-        if c.at_words(&["alter", what]) && sets {
-            c.eat_words(&["alter", what]);
-            let name = c.object_name()?;
-            if super::unsupported::is_at_set_action(c) {
-                return Err(super::unsupported::alter_action(c, what));
-            }
-            c.expect_words(&["set"])?;
-            let changes = if c.at(&Token::LParen) {
-                options(c)?.into_iter().map(|(n, v)| (n, Some(v))).collect()
-            } else {
-                one_option(c)?
-            };
-            return Ok(tree(ObjectTree::Configure { kind, name, changes }));
+            return Ok(Some(ObjectTree::Drop { secret, name: c.identifier()?, if_exists }));
         }
     }
     Ok(None)
+}
+
+/// `ALTER what name` with PAUSE, RESUME, REFRESH SCHEMA or SET.
+fn parse_alter_connector(
+    c: &mut TokenCursor<'_>,
+    what: &str,
+    kind: RelationKind,
+) -> Result<Option<ObjectTree>> {
+    if !c.at_words(&["alter", what]) {
+        return Ok(None);
+    }
+    if let Some((name, verb)) = named_and(c, &["pause", "resume"]) {
+        let paused = (verb == "pause").then(|| "true".to_owned());
+        let changes = BTreeMap::from([("paused".to_owned(), paused)]);
+        return Ok(Some(ObjectTree::Configure { kind, name, changes }));
+    }
+    if kind != RelationKind::Sink
+        && let Some((name, _)) = named_and(c, &["refresh schema"])
+    {
+        return Ok(Some(ObjectTree::RefreshSchema { kind, name }));
+    }
+    let sets = c
+        .rest()
+        .iter()
+        .skip(2)
+        .take(6)
+        .any(|t| matches!(&t.token, Token::Word(w) if w.value.eq_ignore_ascii_case("set")));
+    if !sets {
+        return Ok(None);
+    }
+    c.eat_words(&["alter", what]);
+    let name = c.object_name()?;
+    if super::unsupported::is_at_set_action(c) {
+        return Err(super::unsupported::alter_action(c, what));
+    }
+    c.expect_words(&["set"])?;
+    let changes = if c.at(&Token::LParen) {
+        options(c)?.into_iter().map(|(n, v)| (n, Some(v))).collect()
+    } else {
+        one_option(c)?
+    };
+    Ok(Some(ObjectTree::Configure { kind, name, changes }))
 }
 
 /// Consumes `name VERB` only if the statement ends there, because the verbs may be names in other

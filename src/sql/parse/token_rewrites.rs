@@ -309,43 +309,63 @@ fn is_unicode_name(first: &TokenWithSpan, rest: &[TokenWithSpan]) -> bool {
         if name.quote_style.is_some() && span.start.column == first.span.start.column + 2)
 }
 
-pub(super) fn rewritten(
-    tokens: Vec<TokenWithSpan>,
-    positions: &TextPositions,
-) -> Result<Vec<TokenWithSpan>> {
-    let spellings: Vec<String> = tokens.iter().map(spelling).collect();
-    let words: Vec<&str> = spellings.iter().map(String::as_str).collect();
-    let mut out = Vec::with_capacity(tokens.len());
-    let (mut bracket, mut outer, mut rest) =
-        (BracketState::default(), Vec::new(), tokens.into_iter());
-    while let Some(token) = rest.next() {
-        let at = words.len() - rest.len() - 1;
-        let (before, ahead, span) =
-            (at.checked_sub(1).map_or(";", |at| words[at]), &words[at..], token.span);
-        let mut replacement = rule(
-            before,
-            ahead,
-            matches!(rest.as_slice(), [TokenWithSpan { token: Token::Word(_), .. }, ..]),
-            &mut bracket,
-        );
-        bracket.nest_joins(&words[..at], ahead, &mut out);
-        let refused = |what: &str| {
-            Error::unsupported(format!("{what} is not supported"))
-                .with_position(positions.of_location(span.start))
-        };
-        match (before, ahead) {
+/// How many tokens are replaced, and by what.
+type Replacement = Option<(usize, Vec<Token>)>;
+
+/// A token and its neighbours in the original text.
+struct TokenSite<'a> {
+    token: &'a TokenWithSpan,
+    /// The tokens after it.
+    rest: &'a [TokenWithSpan],
+    /// The spellings of the tokens before it.
+    behind: &'a [&'a str],
+    /// Its own spelling, and those after it.
+    ahead: &'a [&'a str],
+    positions: &'a TextPositions,
+}
+
+impl TokenSite<'_> {
+    fn before(&self) -> &str {
+        self.behind.last().copied().unwrap_or(";")
+    }
+
+    fn refused(&self, what: &str) -> Error {
+        Error::unsupported(format!("{what} is not supported"))
+            .with_position(self.positions.of_location(self.token.span.start))
+    }
+}
+
+/// The tokens written so far, and the brackets that are open in them.
+#[derive(Default)]
+struct TokenRewriter {
+    out: Vec<TokenWithSpan>,
+    bracket: BracketState,
+    outer: Vec<BracketState>,
+}
+
+impl TokenRewriter {
+    fn replacement(&mut self, site: &TokenSite<'_>) -> Result<Replacement> {
+        let ahead = site.ahead;
+        let next_is_name = matches!(site.rest, [TokenWithSpan { token: Token::Word(_), .. }, ..]);
+        let by_rule = rule(site.before(), ahead, next_is_name, &mut self.bracket);
+        self.bracket.nest_joins(site.behind, ahead, &mut self.out);
+        Ok(match (site.before(), ahead) {
             (_, ["struct", "<", ..] | ["map", "(", ..]) => {
-                let opener =
-                    bracket.start.checked_sub(2).map(|at| word(&out[at])).unwrap_or_default();
-                let found = nested_types::expects_type(&words[..at], &opener)
-                    .then(|| nested_types::collapsed(ahead[0], rest.as_slice()));
-                replacement = found.flatten().map(|(count, name)| (count + 1, vec![mark(&name)]));
+                let opener = self
+                    .bracket
+                    .start
+                    .checked_sub(2)
+                    .map(|at| word(&self.out[at]))
+                    .unwrap_or_default();
+                let found = nested_types::expects_type(site.behind, &opener)
+                    .then(|| nested_types::collapsed(ahead[0], site.rest));
+                found.flatten().map(|(count, name)| (count + 1, vec![mark(&name)]))
             }
             (_, ["operator", "(", "pg_catalog", "", _, ")", "any" | "some" | "all", ..]) => {
-                replacement = Some((6, vec![rest.as_slice()[3].token.clone()]));
+                Some((6, vec![site.rest[3].token.clone()]))
             }
-            (_, ["table", ..]) if expects_query(&words[..at]) => {
-                replacement = rule(";", ahead, ahead.len() > 1, &mut bracket);
+            (_, ["table", ..]) if expects_query(site.behind) => {
+                rule(";", ahead, ahead.len() > 1, &mut self.bracket)
             }
             (
                 "preceding" | "following" | "row",
@@ -355,33 +375,50 @@ pub(super) fn rewritten(
                 "preceding" | "following" | "row",
                 ["exclude", "current" | "no", what @ ("row" | "others"), ")", ..],
             ) => {
-                exclude(&mut out, bracket.start, what);
-                replacement = Some((if ahead[2] == ")" { 2 } else { 3 }, Vec::new()));
+                exclude(&mut self.out, self.bracket.start, what);
+                Some((if ahead[2] == ")" { 2 } else { 3 }, Vec::new()))
             }
             (")", ["search", "depth" | "breadth", "first", ..] | ["cycle", _, "set" | ",", ..]) => {
-                let found = traversal::collapsed(&token, rest.as_slice());
-                replacement = found
-                    .map(|(count, name)| (count, vec![Token::make_keyword("FROM"), mark(&name)]));
+                let found = traversal::collapsed(site.token, site.rest);
+                found.map(|(count, name)| (count, vec![Token::make_keyword("FROM"), mark(&name)]))
             }
             // sqlparser knows ASOF only with MATCH_CONDITION. Its flag for GLOBAL stands in.
             (
                 _,
                 ["asof" | "global", "join", ..]
                 | ["asof" | "global", "left" | "inner" | "right" | "full", "join" | "outer", ..],
-            ) if ends_operand(out.last()) => {
+            ) if ends_operand(self.out.last()) => {
                 if ahead[0] == "global" {
-                    return Err(refused("GLOBAL JOIN"));
+                    return Err(site.refused("GLOBAL JOIN"));
                 }
-                replacement = Some((1, vec![Token::make_keyword("GLOBAL")]));
+                Some((1, vec![Token::make_keyword("GLOBAL")]))
             }
             (_, ["match_condition", "(", ..]) => {
-                return Err(refused("MATCH_CONDITION")
+                return Err(site
+                    .refused("MATCH_CONDITION")
                     .with_hint("Write ASOF JOIN ... ON l.key = r.key AND l.ts >= r.ts."));
             }
-            ("", ["uescape", "", ..]) => return Err(refused("UESCAPE")),
-            (_, ["u", "", "", ..]) if is_unicode_name(&token, rest.as_slice()) => {
-                return Err(refused("an identifier with Unicode escapes"));
+            ("", ["uescape", "", ..]) => return Err(site.refused("UESCAPE")),
+            (_, ["u", "", "", ..]) if is_unicode_name(site.token, site.rest) => {
+                return Err(site.refused("an identifier with Unicode escapes"));
             }
+            _ => self.follow_clause(site)?.or(by_rule),
+        })
+    }
+
+    /// Keeps track of the clause, on which the meaning of a subscript depends.
+    fn follow_clause(&mut self, site: &TokenSite<'_>) -> Result<Replacement> {
+        let before = site.before();
+        let ahead = site.ahead;
+        let bracket = &mut self.bracket;
+        let is_in_insert_columns = || {
+            let starts_query = |first: &TokenWithSpan| {
+                matches!(word(first).as_str(), "select" | "with" | "values")
+            };
+            self.outer.last().is_some_and(|outer| outer.awaited == ExpectedClause::InsertColumns)
+                && !self.out.get(bracket.start).is_some_and(starts_query)
+        };
+        match (before, ahead) {
             ("insert", ["into", ..]) => bracket.awaited = ExpectedClause::InsertColumns,
             ("on", ["conflict", "(", ..]) => bracket.awaited = ExpectedClause::ConflictTarget,
             (
@@ -401,17 +438,11 @@ pub(super) fn rewritten(
                 bracket.awaited = ExpectedClause::Nothing;
                 bracket.in_set_list &= ahead[0] != ";";
             }
-            ("(" | ",", [_, "[", ..])
-                if outer.last().is_some_and(|outer: &BracketState| {
-                    outer.awaited == ExpectedClause::InsertColumns
-                }) && !out.get(bracket.start).is_some_and(|first| {
-                    matches!(word(first).as_str(), "select" | "with" | "values")
-                }) =>
-            {
-                return Err(refused("a subscript in the column list of INSERT"));
+            ("(" | ",", [_, "[", ..]) if is_in_insert_columns() => {
+                return Err(site.refused("a subscript in the column list of INSERT"));
             }
             ("set" | ",", [_, "[", ..]) if bracket.in_set_list => {
-                replacement = Some((1, vec![token.token.clone(), Token::Eq, mark(PART)]))
+                return Ok(Some((1, vec![site.token.token.clone(), Token::Eq, mark(PART)])));
             }
             (_, ["set", ..]) => bracket.in_set_list = true,
             (_, ["from" | "where" | "returning" | ";", ..]) if before != "distinct" => {
@@ -420,28 +451,43 @@ pub(super) fn rewritten(
             ("when" | "not", ["matched", ..]) => bracket.unmatched = before == "not",
             _ => {}
         }
-        let first = out.len();
-        match replacement {
-            Some((count, new)) => {
-                let span = rest
-                    .by_ref()
-                    .take(count - 1)
-                    .last()
-                    .map_or(span, |last| span.union(&last.span));
-                out.extend(new.into_iter().map(|token| TokenWithSpan::new(token, span)));
+        Ok(None)
+    }
+
+    fn push(&mut self, token: TokenWithSpan) {
+        match token.token {
+            Token::LParen | Token::LBracket => {
+                let inner = BracketState { start: self.out.len() + 1, ..BracketState::default() };
+                self.outer.push(std::mem::replace(&mut self.bracket, inner));
             }
-            None => out.push(token),
+            Token::RParen | Token::RBracket => self.bracket = self.outer.pop().unwrap_or_default(),
+            _ => {}
         }
-        for at in first..out.len() {
-            match out[at].token {
-                Token::LParen | Token::LBracket => outer.push(std::mem::replace(
-                    &mut bracket,
-                    BracketState { start: at + 1, ..BracketState::default() },
-                )),
-                Token::RParen | Token::RBracket => bracket = outer.pop().unwrap_or_default(),
-                _ => {}
-            }
+        self.out.push(token);
+    }
+}
+
+pub(super) fn rewritten(
+    tokens: Vec<TokenWithSpan>,
+    positions: &TextPositions,
+) -> Result<Vec<TokenWithSpan>> {
+    let spellings: Vec<String> = tokens.iter().map(spelling).collect();
+    let words: Vec<&str> = spellings.iter().map(String::as_str).collect();
+    let mut rewriter =
+        TokenRewriter { out: Vec::with_capacity(tokens.len()), ..TokenRewriter::default() };
+    let mut rest = tokens.into_iter();
+    while let Some(token) = rest.next() {
+        let (behind, ahead) = words.split_at(words.len() - rest.len() - 1);
+        let site = TokenSite { token: &token, rest: rest.as_slice(), behind, ahead, positions };
+        let Some((count, new)) = rewriter.replacement(&site)? else {
+            rewriter.push(token);
+            continue;
+        };
+        let last = rest.by_ref().take(count - 1).last();
+        let span = last.map_or(token.span, |last| token.span.union(&last.span));
+        for token in new {
+            rewriter.push(TokenWithSpan::new(token, span));
         }
     }
-    Ok(out)
+    Ok(rewriter.out)
 }
