@@ -361,49 +361,18 @@ pub(super) fn bind_privileges(binder: &Binder<'_>, tree: &PrivilegeTree) -> Resu
     let change = |change, tag| Ok(DdlStatement::of_change(tag, change, false).into());
     let tag = |is_grant| if is_grant { "GRANT" } else { "REVOKE" };
     let role = |name: &String| role_name(binder, name);
+
     match tree {
         PrivilegeTree::Members { is_grant, roles, members } => {
-            let (is_grant, members) = (*is_grant, members.iter().map(role).collect());
+            let is_grant = *is_grant;
+            let members = members.iter().map(role).collect();
             let tag = if is_grant { "GRANT ROLE" } else { "REVOKE ROLE" };
             change(CatalogChange::SetMembers { is_grant, roles: roles.clone(), members }, tag)
         }
         PrivilegeTree::Privileges { is_grant, privileges, on, roles } => {
-            // With ALL ... IN SCHEMA, a privilege need not apply to every object.
-            let is_exact = !matches!(on, GrantTargets::AllIn(..));
-            let mut all = Vec::new();
-            for object in objects(binder, on)? {
-                let there = binder.context.catalog.applicable_privileges(&object);
-                let given: Vec<Privilege> = match privileges {
-                    None => there.to_vec(),
-                    Some(named) => {
-                        named.iter().copied().filter(|right| there.contains(right)).collect()
-                    }
-                };
-                if is_exact
-                    && (given.is_empty()
-                        || privileges.as_ref().is_some_and(|named| named.len() > given.len()))
-                {
-                    let wrong = privileges
-                        .iter()
-                        .flatten()
-                        .find(|right| !there.contains(right))
-                        .map_or("ALL", |right| right.name());
-                    let message = format!(
-                        "invalid privilege type {wrong} for {}",
-                        binder.shown_object(&object).0
-                    );
-                    return Err(Error::user(SqlState("0LP01"), message));
-                }
-                all.push((object, given));
-            }
-            change(
-                CatalogChange::Grant {
-                    is_grant: *is_grant,
-                    privileges: all,
-                    roles: roles.iter().map(role).collect(),
-                },
-                tag(*is_grant),
-            )
+            let privileges = privileges_by_object(binder, privileges.as_deref(), on)?;
+            let roles = roles.iter().map(role).collect();
+            change(CatalogChange::Grant { is_grant: *is_grant, privileges, roles }, tag(*is_grant))
         }
         PrivilegeTree::DefaultPrivileges { is_grant, privileges, kind, owners, schemas, roles } => {
             let there = kind.privileges();
@@ -437,61 +406,88 @@ pub(super) fn bind_privileges(binder: &Binder<'_>, tree: &PrivilegeTree) -> Resu
                 .iter()
                 .flat_map(|owner| schemas.iter().map(move |schema| entry(owner, schema)))
                 .collect();
-            let (privileges, roles) = (
-                privileges.clone().unwrap_or_else(|| there.to_vec()),
-                roles.iter().map(role).collect(),
-            );
+            let privileges = privileges.clone().unwrap_or_else(|| there.to_vec());
+            let roles = roles.iter().map(role).collect();
             change(
                 CatalogChange::GrantDefault { is_grant: *is_grant, on, privileges, roles },
                 "ALTER DEFAULT PRIVILEGES",
             )
         }
-        PrivilegeTree::Owner { of, owner, if_exists } => {
-            let tag = owner_tag(of);
-            let mut found = match objects(binder, of) {
-                Err(e) if *if_exists && e.sqlstate() == SqlState::UNDEFINED_TABLE => {
-                    return Ok(BoundStatement::Nothing { tag });
-                }
-                found => found?,
-            };
-            let (Some(object), None) = (found.pop(), found.pop()) else {
-                return Err(Error::user(
-                    SqlState::SYNTAX_ERROR,
-                    "OWNER TO accepts only one object",
-                ));
-            };
-            if let PrivilegeObject::Relation(id) = &object
-                && let Some(index) = binder
-                    .context
-                    .catalog
-                    .relations
-                    .get(id)
-                    .filter(|found| found.kind == RelationKind::Index)
-            {
-                binder.check_relation_owner(index.id)?;
-                let owner = role(owner);
-                if owner != ROOT
-                    && owner != binder.context.user
-                    && !binder.context.catalog.roles.contains_key(&owner)
-                {
-                    return Err(Error::user(
-                        SqlState::UNDEFINED_OBJECT,
-                        format!("role \"{owner}\" does not exist"),
-                    ));
-                }
-                // ALTER INDEX gets its warning from `ignored_options`; ALTER TABLE does not tell
-                // that it names an index.
-                let notice = matches!(of, GrantTargets::Relations(None, _))
-                    .then(|| super::options::INDEX_OWNER_IGNORED.to_owned());
-                return Ok(DdlStatement {
-                    notices: notice.into_iter().collect(),
-                    ..DdlStatement::new(tag, Vec::new())
-                }
-                .into());
+        PrivilegeTree::Owner { of, owner, if_exists } => match objects(binder, of) {
+            Err(e) if *if_exists && e.sqlstate() == SqlState::UNDEFINED_TABLE => {
+                Ok(BoundStatement::Nothing { tag: owner_tag(of) })
             }
-            change(CatalogChange::SetOwner { object, owner: role(owner) }, tag)
-        }
+            found => set_owner(binder, of, found?, role(owner)),
+        },
     }
+}
+
+/// The privileges that apply to each object. `None` stands for ALL.
+fn privileges_by_object(
+    binder: &Binder<'_>,
+    named: Option<&[Privilege]>,
+    on: &GrantTargets,
+) -> Result<Vec<(PrivilegeObject, Vec<Privilege>)>> {
+    // With ALL ... IN SCHEMA, a privilege need not apply to every object.
+    let is_exact = !matches!(on, GrantTargets::AllIn(..));
+    let mut all = Vec::new();
+    for object in objects(binder, on)? {
+        let there = binder.context.catalog.applicable_privileges(&object);
+        let given: Vec<Privilege> = match named {
+            None => there.to_vec(),
+            Some(named) => named.iter().copied().filter(|right| there.contains(right)).collect(),
+        };
+        let wrong = named.into_iter().flatten().find(|right| !there.contains(right));
+        if is_exact && (given.is_empty() || wrong.is_some()) {
+            let wrong = wrong.map_or("ALL", |right| right.name());
+            let message =
+                format!("invalid privilege type {wrong} for {}", binder.shown_object(&object).0);
+            return Err(Error::user(SqlState("0LP01"), message));
+        }
+        all.push((object, given));
+    }
+    Ok(all)
+}
+
+fn set_owner(
+    binder: &Binder<'_>,
+    of: &GrantTargets,
+    mut found: Vec<PrivilegeObject>,
+    owner: String,
+) -> Result<BoundStatement> {
+    let tag = owner_tag(of);
+    let (Some(object), None) = (found.pop(), found.pop()) else {
+        return Err(Error::user(SqlState::SYNTAX_ERROR, "OWNER TO accepts only one object"));
+    };
+    if let PrivilegeObject::Relation(id) = &object
+        && let Some(index) = binder
+            .context
+            .catalog
+            .relations
+            .get(id)
+            .filter(|found| found.kind == RelationKind::Index)
+    {
+        binder.check_relation_owner(index.id)?;
+        if owner != ROOT
+            && owner != binder.context.user
+            && !binder.context.catalog.roles.contains_key(&owner)
+        {
+            return Err(Error::user(
+                SqlState::UNDEFINED_OBJECT,
+                format!("role \"{owner}\" does not exist"),
+            ));
+        }
+        // ALTER INDEX gets its warning from `ignored_options`; ALTER TABLE does not tell
+        // that it names an index.
+        let notice = matches!(of, GrantTargets::Relations(None, _))
+            .then(|| super::options::INDEX_OWNER_IGNORED.to_owned());
+        return Ok(DdlStatement {
+            notices: notice.into_iter().collect(),
+            ..DdlStatement::new(tag, Vec::new())
+        }
+        .into());
+    }
+    Ok(DdlStatement::of_change(tag, CatalogChange::SetOwner { object, owner }, false).into())
 }
 
 /// The command tag of ALTER for a kind of relation.

@@ -136,56 +136,8 @@ impl Decorrelator {
             LogicalPlan::Limit(limit) => self.push_limit(limit, domain),
             LogicalPlan::Aggregate(aggregate) => self.push_aggregate(plan, aggregate, domain),
             LogicalPlan::Join(join) => self.push_join(join, domain),
-            LogicalPlan::Union(union) => {
-                let names: Vec<String> = domain.columns.iter().map(|_| self.name()).collect();
-                let mut inputs = Vec::new();
-                for input in &union.inputs {
-                    let below = self.push(input, domain)?;
-                    let columns = input.schema().columns().into_iter().map(Expr::Column);
-                    let values = below
-                        .values
-                        .into_iter()
-                        .zip(&names)
-                        .map(|(c, name)| Expr::Column(c).alias(name));
-                    let exprs = columns.chain(values).collect();
-                    inputs.push(Arc::new(LogicalPlan::Projection(Projection::try_new(
-                        exprs,
-                        Arc::new(below.plan),
-                    )?)));
-                }
-                let plan = LogicalPlan::Union(Union::try_new_with_loose_types(inputs)?);
-                Ok(DomainPlan {
-                    plan,
-                    values: names.into_iter().map(Column::new_unqualified).collect(),
-                })
-            }
-            LogicalPlan::Window(window) => {
-                let below = self.push(&window.input, domain)?;
-                let exprs = domain.all_placed(plan, &window.window_expr, &below.values)?;
-                let partition = |e: Expr| {
-                    e.map_up(|e| {
-                        Ok(match e {
-                            Expr::WindowFunction(mut f) => {
-                                f.params
-                                    .partition_by
-                                    .extend(below.values.iter().cloned().map(Expr::Column));
-                                Transformed::yes(Expr::WindowFunction(f))
-                            }
-                            other => Transformed::no(other),
-                        })
-                    })
-                };
-                let names = NamePreserver::new(plan);
-                let exprs = exprs.into_iter().map(|e| {
-                    let name = names.save(&e);
-                    Ok(name.restore(partition(e)?.data))
-                });
-                let exprs = exprs.collect::<DfResult<Vec<_>>>()?;
-                Ok(DomainPlan {
-                    plan: LogicalPlan::Window(Window::try_new(exprs, Arc::new(below.plan))?),
-                    values: below.values,
-                })
-            }
+            LogicalPlan::Union(union) => self.push_union(union, domain),
+            LogicalPlan::Window(window) => self.push_window(plan, window, domain),
             LogicalPlan::Values(values) => self.push_values(values, domain),
             // LATERAL as the first in FROM: there is nothing to be joined with.
             LogicalPlan::Subquery(s) => self.push(&s.subquery, domain),
@@ -205,6 +157,58 @@ impl Decorrelator {
             }
             _ => Err(unsupported("an outer reference in this position")),
         }
+    }
+
+    fn push_union(&mut self, union: &Union, domain: &CorrelationDomain) -> DfResult<DomainPlan> {
+        let names: Vec<String> = domain.columns.iter().map(|_| self.name()).collect();
+        let mut inputs = Vec::new();
+        for input in &union.inputs {
+            let below = self.push(input, domain)?;
+            let columns = input.schema().columns().into_iter().map(Expr::Column);
+            let values =
+                below.values.into_iter().zip(&names).map(|(c, name)| Expr::Column(c).alias(name));
+            let exprs = columns.chain(values).collect();
+            inputs.push(Arc::new(LogicalPlan::Projection(Projection::try_new(
+                exprs,
+                Arc::new(below.plan),
+            )?)));
+        }
+        let plan = LogicalPlan::Union(Union::try_new_with_loose_types(inputs)?);
+        Ok(DomainPlan { plan, values: names.into_iter().map(Column::new_unqualified).collect() })
+    }
+
+    /// The domain's values join each function's partition key.
+    fn push_window(
+        &mut self,
+        plan: &LogicalPlan,
+        window: &Window,
+        domain: &CorrelationDomain,
+    ) -> DfResult<DomainPlan> {
+        let below = self.push(&window.input, domain)?;
+        let exprs = domain.all_placed(plan, &window.window_expr, &below.values)?;
+        let partition = |e: Expr| {
+            e.map_up(|e| {
+                Ok(match e {
+                    Expr::WindowFunction(mut f) => {
+                        f.params
+                            .partition_by
+                            .extend(below.values.iter().cloned().map(Expr::Column));
+                        Transformed::yes(Expr::WindowFunction(f))
+                    }
+                    other => Transformed::no(other),
+                })
+            })
+        };
+        let names = NamePreserver::new(plan);
+        let exprs = exprs.into_iter().map(|e| {
+            let name = names.save(&e);
+            Ok(name.restore(partition(e)?.data))
+        });
+        let exprs = exprs.collect::<DfResult<Vec<_>>>()?;
+        Ok(DomainPlan {
+            plan: LogicalPlan::Window(Window::try_new(exprs, Arc::new(below.plan))?),
+            values: below.values,
+        })
     }
 
     /// One recursion for all values: the work table has them too, and each step goes on from the

@@ -244,6 +244,105 @@ enum ColumnStyle {
     Subquery,
 }
 
+/// One mention of a relation in a stored query.
+struct MentionSite<'a> {
+    names: &'a QueryNames,
+    table: &'a TableMention,
+    relation: &'a Relation,
+    positions: TextPositions,
+    /// The bytes of the relation's name.
+    name: Range<usize>,
+    /// The bytes of the name, with the call of a table function around it.
+    whole: Range<usize>,
+    /// The names that the query knows the columns by, and their positions.
+    columns: Vec<(String, usize)>,
+    /// Whether a subquery restores those names.
+    is_wrapped: bool,
+}
+
+impl MentionSite<'_> {
+    /// Selects the columns under the names that the query knows.
+    fn select_list(&self) -> Vec<String> {
+        let MentionSite { table, relation, columns, .. } = self;
+        let mut items: Vec<String> =
+            columns.iter().map(|(old, at)| aliased(old, &relation.columns[*at].name)).collect();
+        if let Some(function) = table.function.as_ref().and_then(|function| function.last()) {
+            items.extend(
+                if folded(function) == "history" {
+                    ["valid_from", "valid_to"]
+                } else {
+                    ["window_start", "window_end"]
+                }
+                .map(String::from),
+            );
+        }
+        items
+    }
+
+    fn rename_columns(&self, edits: &mut Vec<TextEdit>) {
+        let MentionSite { names, table, relation, positions, name, columns, .. } = self;
+        for reference in &names.references {
+            let (qualifier, column) = reference.split_at(reference.len() - 1);
+            let range = bytes_of(positions, column);
+            let is_argument = (name.end..self.whole.end).contains(&range.start);
+            if is_argument && !qualifier.is_empty() {
+                edits.push((bytes_of(positions, qualifier), quote_ident(&relation.name).into()));
+            }
+            let may_be_own = !self.is_wrapped
+                && range.end != name.end
+                && qualifier.last().is_none_or(|of| folded(of) == folded(table.qualifier()));
+            let found = columns
+                .iter()
+                .find(|(old, at)| *old == folded(&column[0]) && *old != relation.columns[*at].name);
+            if let Some((old, at)) = found.filter(|_| is_argument || may_be_own) {
+                let new = &relation.columns[*at].name;
+                edits.push((
+                    range,
+                    aliased(
+                        if names.bare_items.contains(&column[0].span) { old } else { new },
+                        new,
+                    ),
+                ));
+            }
+        }
+    }
+
+    fn expand_stars(&self, edits: &mut Vec<TextEdit>) {
+        let MentionSite { names, table, positions, .. } = self;
+        let items = self.select_list();
+        for (star, qualifier, is_written) in &names.stars {
+            if folded(qualifier) == folded(table.qualifier()) {
+                let separator =
+                    if *is_written { format!(", {qualifier}.") } else { ", ".to_owned() };
+                edits.push((
+                    positions.byte_of(star.start)..positions.byte_of(star.end),
+                    items.join(&separator),
+                ));
+            }
+        }
+    }
+
+    /// The references outside the mention that end in `schema.table.column`.
+    fn qualified_by(&self, schema: &str, table: &str) -> Vec<&[Ident]> {
+        let is_qualified = |reference: &&[Ident]| {
+            let [.., its_schema, its_table, _] = reference else { return false };
+            folded(its_schema) == schema
+                && folded(its_table) == table
+                && !self.whole.contains(&self.positions.byte_of(its_table.span.start))
+        };
+        self.names.references.iter().map(Vec::as_slice).filter(is_qualified).collect()
+    }
+}
+
+/// The column `new` under the name `old`.
+fn aliased(old: &str, new: &str) -> String {
+    if old == new {
+        quote_ident(new).into()
+    } else {
+        format!("{} AS {}", quote_ident(new), quote_ident(old))
+    }
+}
+
 struct DefinitionPrinter<'a> {
     catalog: &'a Catalog,
     database: &'a str,
@@ -401,114 +500,61 @@ impl DefinitionPrinter<'_> {
         let columns = self.inputs.columns_of(relation);
         let is_changed = columns != BoundInput::of(relation, None).columns;
         let is_wrapped = is_changed && style == ColumnStyle::Subquery;
-        let aliased = |old: &str, new: &str| {
-            if old == new {
-                quote_ident(new).into()
-            } else {
-                format!("{} AS {}", quote_ident(new), quote_ident(old))
-            }
+        let new_name = self.new_name(&table.name, relation, &names.common_tables);
+        let mut edits = Vec::from_iter(new_name.map(|new| (name.clone(), new)));
+        let site = MentionSite {
+            names,
+            table,
+            relation,
+            positions,
+            name,
+            whole: start..end,
+            columns,
+            is_wrapped,
         };
-        let mut items: Vec<String> =
-            columns.iter().map(|(old, at)| aliased(old, &relation.columns[*at].name)).collect();
-        if let Some(function) = table.function.as_ref().and_then(|function| function.last()) {
-            items.extend(
-                if folded(function) == "history" {
-                    ["valid_from", "valid_to"]
-                } else {
-                    ["window_start", "window_end"]
-                }
-                .map(String::from),
-            );
-        }
-        let mut edits = Vec::from_iter(
-            self.new_name(&table.name, relation, &names.common_tables)
-                .map(|new| (name.clone(), new)),
-        );
-        for reference in &names.references {
-            let (qualifier, column) = reference.split_at(reference.len() - 1);
-            let range = bytes_of(&positions, column);
-            let is_argument = (name.end..end).contains(&range.start);
-            if is_argument && !qualifier.is_empty() {
-                edits.push((bytes_of(&positions, qualifier), quote_ident(&relation.name).into()));
-            }
-            let may_be_own = !is_wrapped
-                && range.end != name.end
-                && qualifier.last().is_none_or(|of| folded(of) == folded(table.qualifier()));
-            let found = columns
-                .iter()
-                .find(|(old, at)| *old == folded(&column[0]) && *old != relation.columns[*at].name);
-            if let Some((old, at)) = found.filter(|_| is_argument || may_be_own) {
-                let new = &relation.columns[*at].name;
-                edits.push((
-                    range,
-                    aliased(
-                        if names.bare_items.contains(&column[0].span) { old } else { new },
-                        new,
-                    ),
-                ));
-            }
-        }
-        for (star, qualifier, is_written) in
-            names.stars.iter().filter(|_| is_changed && !is_wrapped)
-        {
-            if folded(qualifier) == folded(table.qualifier()) {
-                let separator =
-                    if *is_written { format!(", {qualifier}.") } else { ", ".to_owned() };
-                edits.push((
-                    positions.byte_of(star.start)..positions.byte_of(star.end),
-                    items.join(&separator),
-                ));
-            }
-        }
+        site.rename_columns(&mut edits);
         if is_wrapped {
-            edits.extend([
-                (start..start, format!("(SELECT {} FROM ", items.join(", "))),
-                (end..end, ")".to_owned()),
-            ]);
+            edits.push((start..start, format!("(SELECT {} FROM ", site.select_list().join(", "))));
+            edits.push((end..end, ")".to_owned()));
+        } else if is_changed {
+            site.expand_stars(&mut edits);
         }
+        self.keep_qualifiers(&site, &mut edits);
+        edits
+    }
+
+    /// Keeps references valid that are qualified by the relation's earlier name or schema.
+    fn keep_qualifiers(&self, site: &MentionSite<'_>, edits: &mut Vec<TextEdit>) {
+        let MentionSite { table, relation, positions, whole, .. } = site;
         let then = self
             .inputs
             .0
             .iter()
             .find(|input| input.id == relation.id)
             .map_or(&relation.schema_name, |input| &input.schema);
-        if table.alias.is_none() && (is_wrapped || folded(table.own_name()) != relation.name) {
-            edits.push((end..end, format!(" AS {}", table.own_name())));
+        if table.alias.is_none() && (site.is_wrapped || folded(table.own_name()) != relation.name) {
+            edits.push((whole.end..whole.end, format!(" AS {}", table.own_name())));
             // Neither `TABLE name` nor `schema.name.column` works with an alias.
-            let keyword = super::deploy::tokens(&self.text[..start]).pop().map(|(_, bytes)| bytes);
+            let keyword =
+                super::deploy::tokens(&self.text[..whole.start]).pop().map(|(_, bytes)| bytes);
             edits.extend(
                 keyword
                     .filter(|at| self.text[at.clone()].eq_ignore_ascii_case("table"))
                     .map(|at| (at, "SELECT * FROM".to_owned())),
             );
-            for reference in &names.references {
-                if let [.., schema, of, _] = reference.as_slice()
-                    && folded(schema) == *then
-                    && folded(of) == folded(table.own_name())
-                    && !(start..end).contains(&positions.byte_of(of.span.start))
-                {
-                    edits.push((
-                        positions.byte_of(reference[0].span.start)
-                            ..positions.byte_of(of.span.start),
-                        String::new(),
-                    ));
-                }
+            for reference in site.qualified_by(then, &folded(table.own_name())) {
+                let of = &reference[reference.len() - 2];
+                let schema =
+                    positions.byte_of(reference[0].span.start)..positions.byte_of(of.span.start);
+                edits.push((schema, String::new()));
             }
         } else if *then != relation.schema_name {
-            for reference in &names.references {
-                if let [.., schema, of, _] = reference.as_slice()
-                    && folded(schema) == *then
-                    && folded(of) == relation.name
-                    && !(start..end).contains(&positions.byte_of(of.span.start))
-                {
-                    edits.push((
-                        bytes_of(&positions, std::slice::from_ref(schema)),
-                        quote_ident(&relation.schema_name).into(),
-                    ));
-                }
+            for reference in site.qualified_by(then, &relation.name) {
+                let schema = std::slice::from_ref(&reference[reference.len() - 3]);
+                edits
+                    .push((bytes_of(positions, schema), quote_ident(&relation.schema_name).into()));
             }
         }
-        edits
     }
 
     /// The whole statement around a printed query.

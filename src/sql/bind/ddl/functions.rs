@@ -46,10 +46,8 @@ pub(super) fn create(
     let name_with = |arguments: &[ArgumentDef]| {
         let mut place = name.clone();
         place.0.pop();
-        place.0.push(ast::ObjectNamePart::Identifier(Ident::with_quote(
-            '"',
-            signature(&function.name, arguments),
-        )));
+        let last = Ident::with_quote('"', signature(&function.name, arguments));
+        place.0.push(ast::ObjectNamePart::Identifier(last));
         place
     };
     let place = name_with(&function.arguments);
@@ -64,49 +62,12 @@ pub(super) fn create(
         .ok()
         .filter(|r| r.function.is_some());
     let schema = binder.qualified(name)?.schema;
-    let planned = checked(
-        binder,
-        &binder.resolvable(&function, schema.as_deref().unwrap_or(DEFAULT_SCHEMA)),
-    )?;
+    let schema = schema.as_deref().unwrap_or(DEFAULT_SCHEMA);
+    let planned = checked(binder, &binder.resolvable(&function, schema))?;
     if let Some(existing) = &existing
         && or_replace
     {
-        let is_aggregate = |of: &FunctionDef| {
-            of.procedural.as_ref().is_some_and(|definition| definition.is_aggregate)
-        };
-        if existing.function.as_ref().is_some_and(is_aggregate) != is_aggregate(&function) {
-            return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, "cannot change routine kind")
-                .with_hint("Drop it first."));
-        }
-        let mut ddl =
-            super::function_callers::follow_replacement(binder, existing, &function, &planned)?;
-        // A replacement keeps the owner, the privileges and the name. Only one of an earlier
-        // release may need a new name.
-        let is_shared = existing.owner != binder.context.user
-            || binder.context.catalog.grants.contains_key(&PrivilegeObject::Relation(existing.id));
-        if is_shared
-            || existing.name == signature(&function.name, &function.arguments)
-            || binder.context.catalog.dependents(existing.id).next().is_some()
-        {
-            ddl.steps.extend(
-                super::replace::bind_replace(binder, RelationKind::Function, existing)?
-                    .into_steps(),
-            );
-            return Ok(ddl.into());
-        }
-        let dropped = drop::with_dependents(
-            binder,
-            RelationKind::Function,
-            std::slice::from_ref(existing),
-            Vec::new(),
-            false,
-        )?;
-        let catalog = super::replace::catalog_without(binder.context.catalog, &[existing.id]);
-        ddl.steps.extend(dropped.into_steps());
-        ddl.steps.extend(
-            create(&binder.in_catalog(&catalog), name, function, false, false)?.into_steps(),
-        );
-        return Ok(ddl.into());
+        return replace(binder, name, existing, function, &planned);
     }
     let mut relation = match binder.new_named(&place, RelationKind::Function, if_not_exists) {
         Ok(Ok(relation)) => relation,
@@ -118,26 +79,9 @@ pub(super) fn create(
         }
         Err(e) => return Err(e),
     };
-    let counts =
-        |f: &FunctionDef| (0..=f.arguments.len()).filter(|n| f.takes(*n)).collect::<Vec<_>>();
-    let is_like = |r: &&Arc<Relation>| {
-        let other = r
-            .function
-            .as_ref()
-            .filter(|f| f.name == function.name && r.schema_name == relation.schema_name);
-        other.is_some_and(|f| counts(f).iter().any(|n| function.takes(*n)))
-    };
-    if let Some(like) = binder.context.catalog.relations.values().find(is_like) {
-        let message = format!(
-            "{} takes the same number of arguments; overloading by argument type is not supported",
-            like.name
-        );
-        return Err(Error::unsupported(message).with_hint("Give it another name."));
-    }
-    if planned
-        .iter()
-        .any(|id| binder.context.catalog.relations.get(id).is_some_and(|r| r.is_temporary()))
-    {
+    check_overload(binder, &relation, &function)?;
+    let relations = &binder.context.catalog.relations;
+    if planned.iter().any(|id| relations.get(id).is_some_and(|r| r.is_temporary())) {
         return Err(Error::unsupported("functions must not use temporary tables"));
     }
     // Tables may still call a dropped function of this name.
@@ -158,6 +102,70 @@ pub(super) fn create(
     }
     callers.steps.push(DdlStep::Create(Box::new(create)));
     Ok(callers.into())
+}
+
+/// CREATE OR REPLACE of a function that exists. Its new body reads `planned`.
+fn replace(
+    binder: &Binder<'_>,
+    name: &ObjectName,
+    existing: &Arc<Relation>,
+    function: FunctionDef,
+    planned: &[eddyline_types::ObjectId],
+) -> Result<BoundStatement> {
+    let is_aggregate =
+        |of: &FunctionDef| of.procedural.as_ref().is_some_and(|definition| definition.is_aggregate);
+    if existing.function.as_ref().is_some_and(is_aggregate) != is_aggregate(&function) {
+        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, "cannot change routine kind")
+            .with_hint("Drop it first."));
+    }
+    let mut ddl =
+        super::function_callers::follow_replacement(binder, existing, &function, planned)?;
+    // A replacement keeps the owner, the privileges and the name. Only one of an earlier
+    // release may need a new name.
+    let is_shared = existing.owner != binder.context.user
+        || binder.context.catalog.grants.contains_key(&PrivilegeObject::Relation(existing.id));
+    if is_shared
+        || existing.name == signature(&function.name, &function.arguments)
+        || binder.context.catalog.dependents(existing.id).next().is_some()
+    {
+        ddl.steps.extend(
+            super::replace::bind_replace(binder, RelationKind::Function, existing)?.into_steps(),
+        );
+        return Ok(ddl.into());
+    }
+    let dropped = drop::with_dependents(
+        binder,
+        RelationKind::Function,
+        std::slice::from_ref(existing),
+        Vec::new(),
+        false,
+    )?;
+    let catalog = super::replace::catalog_without(binder.context.catalog, &[existing.id]);
+    ddl.steps.extend(dropped.into_steps());
+    ddl.steps
+        .extend(create(&binder.in_catalog(&catalog), name, function, false, false)?.into_steps());
+    Ok(ddl.into())
+}
+
+/// Functions of one name must differ in their number of arguments.
+fn check_overload(binder: &Binder<'_>, relation: &Relation, function: &FunctionDef) -> Result<()> {
+    let counts =
+        |f: &FunctionDef| (0..=f.arguments.len()).filter(|n| f.takes(*n)).collect::<Vec<_>>();
+    let is_like = |r: &&Arc<Relation>| {
+        let other = r
+            .function
+            .as_ref()
+            .filter(|f| f.name == function.name && r.schema_name == relation.schema_name);
+        other.is_some_and(|f| counts(f).iter().any(|n| function.takes(*n)))
+    };
+    if let Some(like) = binder.context.catalog.relations.values().find(is_like) {
+        let message = format!(
+            "{} takes the same number of arguments; overloading by argument type is not supported",
+            like.name
+        );
+        return Err(Error::unsupported(message).with_hint("Give it another name."));
+    }
+    Ok(())
 }
 
 /// The type of an argument or a result: any that has no name in the catalog.

@@ -1,8 +1,13 @@
 //! Dispatches DDL on catalog objects, and binds secrets, connections and connector options.
 
+use super::{
+    alter, cdc, comments, functions, index, procedural, relocate, rename, roles, sequences, time,
+    user_types,
+};
 use crate::bind::Binder;
 use crate::bind::names::quoted;
-use crate::bind::privileges::alter_tag;
+use crate::bind::privileges::{alter_tag, bind_privileges};
+use crate::bind::utility::feed::bind_subscription;
 use crate::parse::ObjectTree;
 use crate::statement::{AlterConnector, BoundStatement, DdlStatement, ReplaySpec};
 use eddyline_protocol::catalog::{CatalogChange, ConnectionDef, secret_name};
@@ -13,124 +18,130 @@ use sqlparser::ast::ObjectName;
 use std::collections::BTreeMap;
 
 pub(crate) fn bind_object(binder: &Binder<'_>, tree: &ObjectTree) -> Result<BoundStatement> {
-    let change = |change, tag, lenient| Ok(DdlStatement::of_change(tag, change, lenient).into());
+    use ObjectTree as Tree;
     match tree {
-        ObjectTree::SetSecret { name, value, replace, if_not_exists } => {
-            let (name, value) = (name.clone(), value.clone());
-            Ok(BoundStatement::SetSecret {
-                name,
-                value,
-                replace: *replace,
-                if_not_exists: *if_not_exists,
-            })
+        Tree::SetSecret { name, value, replace, if_not_exists } => Ok(BoundStatement::SetSecret {
+            name: name.clone(),
+            value: value.clone(),
+            replace: *replace,
+            if_not_exists: *if_not_exists,
+        }),
+        Tree::CreateConnection { name, options, if_not_exists } => {
+            create_connection(binder, name, options, *if_not_exists)
         }
-        ObjectTree::CreateConnection { name, options, if_not_exists } => {
-            check_secrets(binder, options)?;
-            let mut options = options.clone();
-            // RisingWave's `type` option is ignored: a connection here is a set of options for any
-            // connector.
-            options.remove("type");
-            let connection = ConnectionDef { options, owner: binder.context.user.to_owned() };
-            change(
-                CatalogChange::CreateConnection(name.clone(), connection),
-                "CREATE CONNECTION",
-                *if_not_exists,
-            )
-        }
-        ObjectTree::Drop { secret: true, name, if_exists } => {
+        Tree::Drop { secret: true, name, if_exists } => {
             change(CatalogChange::DropSecret(name.clone()), "DROP SECRET", *if_exists)
         }
-        ObjectTree::Drop { secret: false, name, if_exists } => {
+        Tree::Drop { secret: false, name, if_exists } => {
             change(CatalogChange::DropConnection(name.clone()), "DROP CONNECTION", *if_exists)
         }
-        ObjectTree::ConstraintComment { table, constraint, text } => {
-            super::comments::on_constraint(binder, table, constraint, text.as_deref())
+        Tree::ConstraintComment { table, constraint, text } => {
+            comments::on_constraint(binder, table, constraint, text.as_deref())
         }
-        ObjectTree::Comment { kind, name, text } => {
-            super::comments::bind_comment(binder, *kind, name, text.as_deref())
+        Tree::Comment { kind, name, text } => {
+            comments::bind_comment(binder, *kind, name, text.as_deref())
         }
-        ObjectTree::CreateFunction(function) => super::procedural::bind_create(binder, function),
-        ObjectTree::DropAggregate(drop) => super::functions::bind_drop(binder, drop),
-        ObjectTree::CreateSequence { name, options, if_not_exists } => {
-            super::sequences::bind_create(binder, name, options, *if_not_exists)
+        Tree::CreateFunction(function) => procedural::bind_create(binder, function),
+        Tree::DropAggregate(drop) => functions::bind_drop(binder, drop),
+        Tree::CreateSequence { name, options, if_not_exists } => {
+            sequences::bind_create(binder, name, options, *if_not_exists)
         }
-        ObjectTree::AlterSequence { name, options, if_exists } => {
-            super::sequences::bind_alter(binder, name, options, *if_exists)
+        Tree::AlterSequence { name, options, if_exists } => {
+            sequences::bind_alter(binder, name, options, *if_exists)
         }
-        ObjectTree::Refresh { name } => match binder.relation(name)?.as_ref() {
-            view if view.kind == RelationKind::MaterializedView => {
-                Ok(BoundStatement::Nothing { tag: "REFRESH MATERIALIZED VIEW" })
-            }
-            other => Err(Error::user(
-                SqlState::WRONG_OBJECT_TYPE,
-                format!("\"{}\" is not a materialized view", other.name),
-            )),
-        },
-        ObjectTree::RefreshSchema { kind, name } => {
-            let relation = binder.relation(name)?;
-            if connector_of(&relation, *kind)?.is_cdc() || relation.cdc_source().is_some() {
-                return Err(Error::unsupported(
-                    "REFRESH SCHEMA is not supported for change data capture",
-                )
-                .with_hint("Use ALTER TABLE ... ADD COLUMN, or SET auto.schema.change = 'true'."));
-            }
-            Ok(BoundStatement::RefreshSchema(Box::new(Relation::clone(&relation))))
+        Tree::Refresh { name } => refresh(binder, name),
+        Tree::RefreshSchema { kind, name } => refresh_schema(binder, *kind, name),
+        Tree::Cdc(tree) => cdc::bind_statement(binder, tree),
+        Tree::Role(tree) => roles::bind_role(binder, tree),
+        Tree::Privileges(tree) => bind_privileges(binder, tree),
+        Tree::CreateSubscription(tree) => bind_subscription(binder, tree),
+        Tree::CreateIndex(tree) => index::bind_index(binder, tree),
+        Tree::AlterTable(tree) => alter::bind_alter(binder, tree),
+        Tree::Rename { name, new, if_exists } => rename::bind_rename(binder, name, new, *if_exists),
+        Tree::CreateDomain { name, column, constraints } => {
+            user_types::bind_domain(binder, name, column, constraints)
         }
-        ObjectTree::Cdc(tree) => super::cdc::bind_statement(binder, tree),
-        ObjectTree::Role(tree) => super::roles::bind_role(binder, tree),
-        ObjectTree::Privileges(tree) => crate::bind::privileges::bind_privileges(binder, tree),
-        ObjectTree::CreateSubscription(tree) => {
-            crate::bind::utility::feed::bind_subscription(binder, tree)
+        Tree::SetSchema { name, schema, if_exists } => {
+            relocate::bind_set_schema(binder, name, schema, *if_exists)
         }
-        ObjectTree::CreateIndex(tree) => super::index::bind_index(binder, tree),
-        ObjectTree::AlterTable(tree) => super::alter::bind_alter(binder, tree),
-        ObjectTree::Rename { name, new, if_exists } => {
-            super::rename::bind_rename(binder, name, new, *if_exists)
-        }
-        ObjectTree::CreateDomain { name, column, constraints } => {
-            super::user_types::bind_domain(binder, name, column, constraints)
-        }
-        ObjectTree::SetSchema { name, schema, if_exists } => {
-            super::relocate::bind_set_schema(binder, name, schema, *if_exists)
-        }
-        ObjectTree::RenameSchema { name, new } => {
-            super::relocate::bind_rename_schema(binder, name, new)
-        }
-        ObjectTree::Swap { name, other } => super::rename::bind_swap(binder, name, other),
-        ObjectTree::Parallelism { kind, name, shards, if_exists } => {
+        Tree::RenameSchema { name, new } => relocate::bind_rename_schema(binder, name, new),
+        Tree::Swap { name, other } => rename::bind_swap(binder, name, other),
+        Tree::Parallelism { kind, name, shards, if_exists } => {
             set_parallelism(binder, *kind, name, *shards as u32, *if_exists)
         }
-        ObjectTree::BackfillRateLimit { name, rows_per_second } => {
-            let relation = binder
-                .find_backfilling(&binder.qualified(name)?)
-                .cloned()
-                .map_or_else(|| binder.relation(name), Ok)?;
-            change(
-                CatalogChange::SetBackfillRateLimit {
-                    relation: relation.id,
-                    rows_per_second: *rows_per_second,
-                },
-                alter_tag(relation.kind),
-                false,
-            )
+        Tree::BackfillRateLimit { name, rows_per_second } => {
+            set_backfill_rate_limit(binder, name, *rows_per_second)
         }
-        ObjectTree::Configure { kind, name, changes } => {
-            super::alter::bind_options(binder, *kind, name, changes, |rest| {
-                configure(binder, *kind, name, rest)
-            })
+        Tree::Configure { kind, name, changes } => {
+            let rest = |rest: &_| configure(binder, *kind, name, rest);
+            alter::bind_options(binder, *kind, name, changes, rest)
         }
-        ObjectTree::Replay { is_late: true, from, into, condition } => {
-            super::time::replay_late_rows(
-                binder,
-                from,
-                into.as_ref().unwrap_or(from),
-                condition.as_deref(),
-            )
-        }
-        ObjectTree::Replay { is_late: false, from, into, condition } => {
-            replay(binder, from, into.as_ref().unwrap_or(from), condition.as_deref())
+        Tree::Replay { is_late, from, into, condition } => {
+            let bind = if *is_late { time::replay_late_rows } else { replay };
+            bind(binder, from, into.as_ref().unwrap_or(from), condition.as_deref())
         }
     }
+}
+
+fn change(change: CatalogChange, tag: &str, is_lenient: bool) -> Result<BoundStatement> {
+    Ok(DdlStatement::of_change(tag, change, is_lenient).into())
+}
+
+fn create_connection(
+    binder: &Binder<'_>,
+    name: &str,
+    options: &BTreeMap<String, String>,
+    if_not_exists: bool,
+) -> Result<BoundStatement> {
+    check_secrets(binder, options)?;
+    let mut options = options.clone();
+    // RisingWave's `type` option is ignored: a connection here is a set of options for any
+    // connector.
+    options.remove("type");
+    let connection = ConnectionDef { options, owner: binder.context.user.to_owned() };
+    change(
+        CatalogChange::CreateConnection(name.to_owned(), connection),
+        "CREATE CONNECTION",
+        if_not_exists,
+    )
+}
+
+fn refresh(binder: &Binder<'_>, name: &ObjectName) -> Result<BoundStatement> {
+    match binder.relation(name)?.as_ref() {
+        view if view.kind == RelationKind::MaterializedView => {
+            Ok(BoundStatement::Nothing { tag: "REFRESH MATERIALIZED VIEW" })
+        }
+        other => Err(Error::user(
+            SqlState::WRONG_OBJECT_TYPE,
+            format!("\"{}\" is not a materialized view", other.name),
+        )),
+    }
+}
+
+fn refresh_schema(
+    binder: &Binder<'_>,
+    kind: RelationKind,
+    name: &ObjectName,
+) -> Result<BoundStatement> {
+    let relation = binder.relation(name)?;
+    if connector_of(&relation, kind)?.is_cdc() || relation.cdc_source().is_some() {
+        return Err(Error::unsupported("REFRESH SCHEMA is not supported for change data capture")
+            .with_hint("Use ALTER TABLE ... ADD COLUMN, or SET auto.schema.change = 'true'."));
+    }
+    Ok(BoundStatement::RefreshSchema(Box::new(Relation::clone(&relation))))
+}
+
+fn set_backfill_rate_limit(
+    binder: &Binder<'_>,
+    name: &ObjectName,
+    rows_per_second: Option<u64>,
+) -> Result<BoundStatement> {
+    let relation = binder
+        .find_backfilling(&binder.qualified(name)?)
+        .cloned()
+        .map_or_else(|| binder.relation(name), Ok)?;
+    let limit = CatalogChange::SetBackfillRateLimit { relation: relation.id, rows_per_second };
+    change(limit, alter_tag(relation.kind), false)
 }
 
 fn set_parallelism(

@@ -47,46 +47,12 @@ impl QueryBinder<'_> {
     ) -> Result<Option<TypedExpr>> {
         let function = match name {
             "generate_series" => return self.series(take(args)).map(Some),
-            "unnest" if !args.is_empty() => {
-                let columns = take(args).into_iter().map(|array| {
-                    Ok((
-                        name.to_owned(),
-                        self.flattened(array).and_then(|all| self.elements(name, all))?,
-                    ))
-                });
-                let mut columns = columns.collect::<Result<Vec<_>>>()?;
-                return if columns.len() == 1 {
-                    Ok(Some(columns.remove(0).1))
-                } else {
-                    self.row(columns).map(Some)
-                };
-            }
+            "unnest" if !args.is_empty() => return self.unnested(take(args)).map(Some),
             "jsonb_each" | "json_each" | "jsonb_each_text" | "json_each_text" => {
-                let values = self.call(
-                    &format!("eddy_{}", name.replace("each", "object_values")),
-                    args.clone(),
-                )?;
-                let keys = self.call(
-                    &name.trim_end_matches("_text").replace("each", "object_keys"),
-                    take(args),
-                )?;
-                let columns =
-                    vec![("key".into(), keys), ("value".into(), self.elements("value", values)?)];
-                return self.row(columns).map(Some);
+                return self.json_each(name, take(args)).map(Some);
             }
             "pg_options_to_table" if args.len() == 1 => {
-                let (option, sign) =
-                    (self.elements(name, args.remove(0))?, TypedExpr::literal("="));
-                let end = self
-                    .call("strpos", vec![option.clone(), sign.clone()])
-                    .and_then(|at| self.operator("+", at, TypedExpr::literal(1)))?;
-                let key =
-                    self.call("split_part", vec![option.clone(), sign, TypedExpr::literal(1)])?;
-                let columns = vec![
-                    ("option_name".into(), key),
-                    ("option_value".into(), self.call("substr", vec![option, end])?),
-                ];
-                return self.row(columns).map(Some);
+                return self.options_to_table(name, args.remove(0)).map(Some);
             }
             // Only partitions and partitioned tables have ancestors.
             "pg_partition_ancestors" if args.len() == 1 => {
@@ -119,16 +85,7 @@ impl QueryBinder<'_> {
             "regexp_split_to_table" => "regexp_split_to_array",
             "regexp_matches" => "eddy_regexp_matches",
             "generate_subscripts" if args.len() == 3 => {
-                let (is_reversed, length) = (
-                    self.convert(args.remove(2), &DataType::Boolean)?,
-                    self.call("array_length", args.clone())?,
-                );
-                let index = self.call(name, take(args))?.expr;
-                let from_end = length.expr - index.clone() + TypedExpr::literal(1).expr;
-                return Ok(Some(TypedExpr::new(
-                    super::when(is_reversed.expr, from_end, Some(index)),
-                    DataType::Int32,
-                )));
+                return self.subscripts_with_direction(take(args)).map(Some);
             }
             "generate_subscripts" => "eddy_subscripts",
             _ => return Ok(None),
@@ -142,6 +99,47 @@ impl QueryBinder<'_> {
         } else {
             Ok(Some(value))
         }
+    }
+
+    fn unnested(&mut self, arrays: Vec<TypedExpr>) -> Result<TypedExpr> {
+        let mut columns = Vec::new();
+        for array in arrays {
+            let flat = self.flattened(array)?;
+            columns.push(("unnest".to_owned(), self.elements("unnest", flat)?));
+        }
+        if columns.len() == 1 { Ok(columns.remove(0).1) } else { self.row(columns) }
+    }
+
+    fn json_each(&mut self, name: &str, args: Vec<TypedExpr>) -> Result<TypedExpr> {
+        let values =
+            self.call(&format!("eddy_{}", name.replace("each", "object_values")), args.clone())?;
+        let keys =
+            self.call(&name.trim_end_matches("_text").replace("each", "object_keys"), args)?;
+        let columns = vec![("key".into(), keys), ("value".into(), self.elements("value", values)?)];
+        self.row(columns)
+    }
+
+    fn options_to_table(&mut self, name: &str, options: TypedExpr) -> Result<TypedExpr> {
+        let option = self.elements(name, options)?;
+        let sign = TypedExpr::literal("=");
+        let end = self
+            .call("strpos", vec![option.clone(), sign.clone()])
+            .and_then(|at| self.operator("+", at, TypedExpr::literal(1)))?;
+        let key = self.call("split_part", vec![option.clone(), sign, TypedExpr::literal(1)])?;
+        let columns = vec![
+            ("option_name".into(), key),
+            ("option_value".into(), self.call("substr", vec![option, end])?),
+        ];
+        self.row(columns)
+    }
+
+    /// `generate_subscripts(array, dimension, reverse)`.
+    fn subscripts_with_direction(&mut self, mut args: Vec<TypedExpr>) -> Result<TypedExpr> {
+        let is_reversed = self.convert(args.remove(2), &DataType::Boolean)?;
+        let length = self.call("array_length", args.clone())?;
+        let index = self.call("generate_subscripts", args)?.expr;
+        let from_end = length.expr - index.clone() + TypedExpr::literal(1).expr;
+        Ok(TypedExpr::new(super::when(is_reversed.expr, from_end, Some(index)), DataType::Int32))
     }
 
     fn series(&mut self, mut args: Vec<TypedExpr>) -> Result<TypedExpr> {

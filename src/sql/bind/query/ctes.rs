@@ -195,32 +195,14 @@ impl QueryBinder<'_> {
         traversal: &TraversalClauses,
     ) -> Result<RowSet> {
         let name = folded(&alias.name);
-        let (left, quantifier, right) = match query.body.as_ref() {
-            SetExpr::SetOperation { left, op: SetOperator::Union, set_quantifier, right } => {
-                (left, *set_quantifier, right)
-            }
-            _ => {
-                return self.query(query).map_err(|e| {
-                    misplaced(
-                        e,
-                        &name,
-                        "does not have the form non-recursive-term UNION [ALL] recursive-term",
-                    )
-                });
-            }
+        let SetExpr::SetOperation { left, op: SetOperator::Union, set_quantifier, right } =
+            query.body.as_ref()
+        else {
+            let problem = "does not have the form non-recursive-term UNION [ALL] recursive-term";
+            return self.query(query).map_err(|e| misplaced(e, &name, problem));
         };
-        refuse(&[
-            (query.order_by.is_some(), "ORDER BY in a recursive query"),
-            (query.limit_clause.is_some() || query.fetch.is_some(), "LIMIT in a recursive query"),
-            (!query.locks.is_empty() || query.for_clause.is_some(), "FOR in a recursive query"),
-            (
-                !matches!(
-                    quantifier,
-                    SetQuantifier::None | SetQuantifier::Distinct | SetQuantifier::All
-                ),
-                "BY NAME in a recursive query",
-            ),
-        ])?;
+        let quantifier = *set_quantifier;
+        check_recursive_clauses(query, quantifier)?;
         let visible = self.ctes.len();
         self.nesting += 1;
         self.with(query.with.as_ref())?;
@@ -260,21 +242,22 @@ impl QueryBinder<'_> {
         };
         self.nesting -= 1;
         self.ctes.truncate(visible);
-        match references {
-            0 => return self.set_operation(SetOperator::Union, quantifier, first, term),
-            1 if plans::is_ungrouped_aggregate(&term.plan) => {
-                return Err(invalid_recursion(
-                    "aggregate functions are not allowed in a recursive query's recursive term"
-                        .into(),
-                ));
-            }
-            1 => {}
-            _ => {
-                return Err(invalid_recursion(format!(
-                    "recursive reference to query \"{name}\" must not appear more than once"
-                )));
-            }
+        if references == 0 {
+            return self.set_operation(SetOperator::Union, quantifier, first, term);
         }
+        check_recursive_term(&name, &term, references)?;
+        self.recursive_plan(work_name, first, term, types, quantifier)
+    }
+
+    /// The plan of a recursive query whose columns have these types.
+    fn recursive_plan(
+        &mut self,
+        work_name: String,
+        first: RowSet,
+        term: RowSet,
+        types: Vec<DataType>,
+        quantifier: SetQuantifier,
+    ) -> Result<RowSet> {
         let is_distinct = quantifier != SetQuantifier::All;
         let start = self.term(first.clone(), &first.columns, &types, is_distinct)?;
         let step = self.term(term, &first.columns, &types, is_distinct)?;
@@ -362,4 +345,30 @@ fn widened(current: &DataType, returned: &DataType) -> DataType {
         }
         _ => current.clone(),
     }
+}
+
+fn check_recursive_clauses(query: &ast::Query, quantifier: SetQuantifier) -> Result<()> {
+    let is_by_position =
+        matches!(quantifier, SetQuantifier::None | SetQuantifier::Distinct | SetQuantifier::All);
+    refuse(&[
+        (query.order_by.is_some(), "ORDER BY in a recursive query"),
+        (query.limit_clause.is_some() || query.fetch.is_some(), "LIMIT in a recursive query"),
+        (!query.locks.is_empty() || query.for_clause.is_some(), "FOR in a recursive query"),
+        (!is_by_position, "BY NAME in a recursive query"),
+    ])
+}
+
+/// `references` counts how often the term reads the query `name`.
+fn check_recursive_term(name: &str, term: &RowSet, references: usize) -> Result<()> {
+    if references > 1 {
+        return Err(invalid_recursion(format!(
+            "recursive reference to query \"{name}\" must not appear more than once"
+        )));
+    }
+    if plans::is_ungrouped_aggregate(&term.plan) {
+        return Err(invalid_recursion(
+            "aggregate functions are not allowed in a recursive query's recursive term".into(),
+        ));
+    }
+    Ok(())
 }

@@ -415,71 +415,55 @@ impl AlterTableBinder<'_, '_> {
                 ..new
             };
         }
-        let keeps_fields =
-            new.interval_fields().is_none_or(|fields| old.interval_fields() == Some(fields));
-        let keeps_numbers =
-            new.numeric_modifier().is_none_or(|modifier| old.numeric_modifier() == Some(modifier));
-        let keeps_domain = !new.has_domain_constraints() || new.domain == old.domain;
-        let ColumnDef {
-            length,
-            declared,
-            domain,
-            scalar_type,
-            data_type: stored,
-            has_canonical_keys,
-            ..
-        } = new;
-        let fits = match (old.length, length) {
-            (old, None) => old.is_none_or(|old| !old.blanks_ignored),
-            (None, Some(_)) => false,
-            (Some(old), Some(new)) => {
-                old.chars <= new.chars && old.blanks_ignored == new.blanks_ignored
-            }
-        };
-        let keeps_values = stored == old.data_type
-            && fits
-            && keeps_numbers
-            && keeps_fields
-            && keeps_domain
-            && (declared.is_none() || declared == old.declared)
-            && using.is_none();
+        let keeps_values = using.is_none() && holds_same_values(&old, &new);
         // Stored keys change their form only in a rewrite.
         let has_canonical_keys =
-            if keeps_values { old.has_canonical_keys } else { has_canonical_keys };
+            if keeps_values { old.has_canonical_keys } else { new.has_canonical_keys };
         self.new.columns[position] = ColumnDef {
-            length,
+            length: new.length,
             has_canonical_keys,
-            domain,
-            declared,
-            scalar_type,
-            data_type: stored,
-            ..old.clone()
+            domain: new.domain,
+            declared: new.declared,
+            scalar_type: new.scalar_type,
+            data_type: new.data_type,
+            ..old
         };
         if keeps_values {
             return Ok(());
         }
-        if let Some(reader) = self
-            .readers_of(position, self.without(position))
-            .first()
-            .filter(|_| !may_rebuild && !is_json)
-        {
-            let detail = format!(
-                "{} {} depends on column \"{}\"",
-                reader.kind.name(),
-                reader.name,
-                old.name
-            );
-            return Err(Error::unsupported("cannot alter type of a column used by a view or rule")
-                .with_detail(detail)
-                .with_hint("With allow_state_loss, the views that read it are rebuilt."));
+        if !may_rebuild && !is_json {
+            self.check_has_no_readers(position)?;
         }
-        let (column, catalog) = (&self.new.columns[position], self.binder.context.catalog);
-        dml::stored_default(self.binder, column)
-            .map_err(|error| error.context(format_args!("default for column \"{}\"", old.name)))?;
+        self.check_new_type(position)?;
+        self.conversions.insert(position, using.cloned());
+        self.rewrite("changing the type of a column")
+    }
+
+    fn check_has_no_readers(&self, position: usize) -> Result<()> {
+        let readers = self.readers_of(position, self.without(position));
+        let Some(reader) = readers.first() else { return Ok(()) };
+        let detail = format!(
+            "{} {} depends on column \"{}\"",
+            reader.kind.name(),
+            reader.name,
+            self.new.columns[position].name
+        );
+        Err(Error::unsupported("cannot alter type of a column used by a view or rule")
+            .with_detail(detail)
+            .with_hint("With allow_state_loss, the views that read it are rebuilt."))
+    }
+
+    /// Checks the default and the keys of a column whose type has changed.
+    fn check_new_type(&mut self, position: usize) -> Result<()> {
+        let column = &self.new.columns[position];
+        let catalog = self.binder.context.catalog;
+        dml::stored_default(self.binder, column).map_err(|error| {
+            error.context(format_args!("default for column \"{}\"", column.name))
+        })?;
         if self.new.key.contains(&position) && !create::is_key_type(&column.data_type) {
             return Err(Error::unsupported(format!(
                 "column \"{}\" has a type that cannot be in a key",
-                old.name
+                column.name
             )));
         }
         for (child, key) in catalog.referencing(self.old.id).filter(|(child, key)| {
@@ -494,8 +478,7 @@ impl AlterTableBinder<'_, '_> {
                 },
             ]);
         }
-        self.conversions.insert(position, using.cloned());
-        self.rewrite("changing the type of a column")
+        Ok(())
     }
 }
 
@@ -536,6 +519,29 @@ fn replaced(text: &str, old: &str, new: Option<&str>) -> Result<Option<String>> 
     let mut names = Names { old, new, found: false };
     let _ = walk_mut(&mut expr, &mut names);
     Ok(names.found.then(|| expr.to_string()))
+}
+
+/// Whether every stored value of `old` is the same value of `new`.
+fn holds_same_values(old: &ColumnDef, new: &ColumnDef) -> bool {
+    let keeps_fields =
+        new.interval_fields().is_none_or(|fields| old.interval_fields() == Some(fields));
+    let keeps_numbers =
+        new.numeric_modifier().is_none_or(|modifier| old.numeric_modifier() == Some(modifier));
+    let keeps_domain = !new.has_domain_constraints() || new.domain == old.domain;
+    let keeps_declaration = new.declared.is_none() || new.declared == old.declared;
+    let fits = match (old.length, new.length) {
+        (old, None) => old.is_none_or(|old| !old.blanks_ignored),
+        (None, Some(_)) => false,
+        (Some(old), Some(new)) => {
+            old.chars <= new.chars && old.blanks_ignored == new.blanks_ignored
+        }
+    };
+    new.data_type == old.data_type
+        && fits
+        && keeps_numbers
+        && keeps_fields
+        && keeps_domain
+        && keeps_declaration
 }
 
 #[cfg(test)]

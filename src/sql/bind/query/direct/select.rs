@@ -430,14 +430,37 @@ impl<'q> BlockBuilder<'q> {
                 .unwrap_or(&mut self.remaining)
                 .retain(|condition| path.conditions.iter().all(|own| own.whole != *condition));
         }
+        let (source, columns) = self.source(planner, input, access, outer.is_some())?;
+        let own: Vec<ColumnPlace> = columns.into_iter().map(|column| (input, column)).collect();
+        let hash_keys = outer
+            .as_ref()
+            .unwrap_or(&self.remaining)
+            .iter()
+            .filter_map(|condition| self.hash_key(condition, &own))
+            .collect();
+        let types = own.iter().map(|place| self.query.type_of(*place).clone()).collect();
+        self.layout.extend(own);
+        self.placed.push(input);
+        let outer =
+            outer.map_or(Some(None), |conditions| self.compile_all(conditions).map(Some))?;
+        Some(DirectJoin { source, types, hash_keys, outer, filters: self.ready_conditions()? })
+    }
+
+    /// How an input is read, and which of its columns that gives.
+    fn source(
+        &mut self,
+        planner: &mut DirectPlanner<'_>,
+        input: usize,
+        access: &InputAccess<'q>,
+        is_outer: bool,
+    ) -> Option<(DirectSource, Vec<usize>)> {
         let mut columns = self.used_columns(input);
         let read =
             |relation: &Relation| DirectRead { relation: relation.id, columns: columns.clone() };
         planner.summary.cost += access.cost();
         let source = match access {
             InputAccess::Keys(table, path) => {
-                let (read, key) =
-                    self.keyed_read(planner, (table, path), &columns, outer.is_some())?;
+                let (read, key) = self.keyed_read(planner, (table, path), &columns, is_outer)?;
                 DirectSource::Keys(read, key)
             }
             InputAccess::AnyOf(table, paths) => {
@@ -483,42 +506,40 @@ impl<'q> BlockBuilder<'q> {
                 DirectSource::Scan(read(table))
             }
             InputAccess::Subplan(plan, correlation, pushed) => {
-                // It runs once for each row only if that gives it better keys.
-                let constant: Vec<&Expr> = pushed
-                    .iter()
-                    .copied()
-                    .filter(|condition| self.query.is_known(condition, &[input]))
-                    .collect();
-                let before = std::mem::take(&mut planner.summary);
-                let attempts = [&constant, pushed]
-                    .into_iter()
-                    .take(1 + usize::from(constant.len() < pushed.len()))
-                    .filter_map(|pushed| {
-                        planner.summary = before.clone();
-                        Some((
-                            self.derived(planner, (input, plan), correlation, pushed, &columns)?,
-                            std::mem::take(&mut planner.summary),
-                        ))
-                    });
-                let ((subplan, given), summary) =
-                    attempts.min_by_key(|(_, summary)| summary.cost)?;
-                (columns, planner.summary) = (given, summary);
-                DirectSource::Subplan(subplan)
+                let (subplan, given) =
+                    self.cheapest_subplan(planner, (input, plan), correlation, pushed, &columns)?;
+                return Some((DirectSource::Subplan(subplan), given));
             }
         };
-        let own: Vec<ColumnPlace> = columns.into_iter().map(|column| (input, column)).collect();
-        let hash_keys = outer
-            .as_ref()
-            .unwrap_or(&self.remaining)
+        Some((source, columns))
+    }
+
+    /// A subplan runs once for each row only if that gives it better keys.
+    fn cheapest_subplan(
+        &self,
+        planner: &mut DirectPlanner<'_>,
+        (input, plan): (usize, &LogicalPlan),
+        correlation: &Correlation,
+        pushed: &[&'q Expr],
+        columns: &[usize],
+    ) -> Option<(DirectSubplan, Vec<usize>)> {
+        let constant: Vec<&Expr> = pushed
             .iter()
-            .filter_map(|condition| self.hash_key(condition, &own))
+            .copied()
+            .filter(|condition| self.query.is_known(condition, &[input]))
             .collect();
-        let types = own.iter().map(|place| self.query.type_of(*place).clone()).collect();
-        self.layout.extend(own);
-        self.placed.push(input);
-        let outer =
-            outer.map_or(Some(None), |conditions| self.compile_all(conditions).map(Some))?;
-        Some(DirectJoin { source, types, hash_keys, outer, filters: self.ready_conditions()? })
+        let before = std::mem::take(&mut planner.summary);
+        let attempts = [constant.as_slice(), pushed]
+            .into_iter()
+            .take(1 + usize::from(constant.len() < pushed.len()))
+            .filter_map(|pushed| {
+                planner.summary = before.clone();
+                let derived = self.derived(planner, (input, plan), correlation, pushed, columns)?;
+                Some((derived, std::mem::take(&mut planner.summary)))
+            });
+        let (derived, summary) = attempts.min_by_key(|(_, summary)| summary.cost)?;
+        planner.summary = summary;
+        Some(derived)
     }
 
     /// The sides of an equality between the rows so far and the columns of the next input.
