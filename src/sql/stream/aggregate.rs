@@ -24,7 +24,11 @@ struct AggProjection<'s> {
     fields: Vec<Field>,
 }
 
-impl AggProjection<'_> {
+impl<'s> AggProjection<'s> {
+    fn new(schema: &'s DFSchema) -> Self {
+        AggProjection { schema, logical: vec![], exprs: vec![], plain: vec![], fields: vec![] }
+    }
+
     fn add(&mut self, expr: &Logical) -> Result<usize> {
         if let Some(position) = self.logical.iter().position(|e| e == expr) {
             return Ok(position);
@@ -48,6 +52,16 @@ pub(crate) enum AggStrategy {
 }
 
 impl AggStrategy {
+    fn count_rows() -> Self {
+        let function = AggFunction::Count;
+        AggStrategy::Hash(vec![StreamAggCall {
+            function,
+            argument: None,
+            distinct: false,
+            filter: None,
+        }])
+    }
+
     fn operator(&self, group: Vec<usize>) -> StreamOp {
         match self {
             AggStrategy::Hash(calls) => StreamOp::Agg { group, calls: calls.clone(), closes: None },
@@ -64,13 +78,7 @@ impl StreamPlanner<'_> {
             return self.aggregate(&split);
         }
         let input = self.lower(&aggregate.input, false)?;
-        let mut below = AggProjection {
-            schema: aggregate.input.schema(),
-            logical: vec![],
-            exprs: vec![],
-            plain: vec![],
-            fields: vec![],
-        };
+        let mut below = AggProjection::new(aggregate.input.schema());
         let sets = match aggregate.group_expr.as_slice() {
             [Logical::GroupingSet(sets)] => Some(sets),
             _ => None,
@@ -88,38 +96,14 @@ impl StreamPlanner<'_> {
             aggregate.aggr_expr.iter().map(function).collect::<Result<_>>()?;
         let shown = aggregate.schema.fields().len() - functions.len();
         // The grand total of grouping sets needs at least one column to produce a row.
-        let (is_padded, padding) = (
-            sets.is_some() && functions.is_empty(),
-            [FieldRef::new(Field::new("", DataType::Int64, false))],
-        );
+        let is_padded = sets.is_some() && functions.is_empty();
+        let padding = [FieldRef::new(Field::new("", DataType::Int64, false))];
         let fields = if is_padded { &padding } else { &aggregate.schema.fields()[shown..] };
-        let calls = if functions
-            .iter()
-            .all(|f| kind(f).is_some() || self.catalog.codec >= PACKED && statistic(f).is_some())
-        {
-            let call =
-                |f: &&AggregateFunction| Ok(call(f, &mut below)?.mapped(|column| column + shift));
-            let count = StreamAggCall {
-                function: AggFunction::Count,
-                argument: None,
-                distinct: false,
-                filter: None,
-            };
-            AggStrategy::Hash(if is_padded {
-                vec![count]
-            } else {
-                functions.iter().map(call).collect::<Result<_>>()?
-            })
+        let calls = if is_padded {
+            AggStrategy::count_rows()
         } else {
-            let call = |(f, field): (&&AggregateFunction, &FieldRef)| {
-                over_group(f, field, &mut below, shift)
-            };
-            AggStrategy::Group(functions.iter().zip(fields).map(call).collect::<Result<_>>()?)
+            self.strategy(&functions, fields, &mut below, shift)?
         };
-        if below.logical.is_empty() && matches!(calls, AggStrategy::Group(_)) {
-            // Stored rows need at least one column.
-            below.add(&lit(true))?;
-        }
         let constants: Vec<usize> =
             (0..groups).filter(|g| matches!(below.logical[*g], Logical::Literal(..))).collect();
         let AggProjection { logical, exprs, plain, fields: below, .. } = below;
@@ -140,26 +124,36 @@ impl StreamPlanner<'_> {
         }
         let outputs = outputs(&input);
         let mut plan = agg_plan(input, groups, &constants, &calls, outputs);
-        for (group, key) in
-            logical[..groups].iter().enumerate().filter(|(_, key)| without_canonical(key) != *key)
-        {
-            let represents = |call: &&AggregateFunction| {
-                call.func.name() == "min"
-                    && call.params.filter.is_none()
-                    && unalias(&call.params.args[0]) == unalias(without_canonical(key))
-            };
-            functions
-                .iter()
-                .position(represents)
-                .into_iter()
-                .for_each(|call| key_by_representative(&mut plan, group, groups + call));
-        }
+        key_by_representatives(&mut plan, &logical[..groups], &functions);
         if shown == groups {
             return Ok(plan);
         }
         // Equal group expressions share a column; the output has one for each.
         positions.extend(groups..plan.schema.len());
         Ok(plan.select(positions))
+    }
+
+    /// Adds the calls' inputs to `below`. The aggregate finds them `shift` columns later.
+    fn strategy(
+        &self,
+        functions: &[&AggregateFunction],
+        fields: &[FieldRef],
+        below: &mut AggProjection<'_>,
+        shift: usize,
+    ) -> Result<AggStrategy> {
+        let has_statistics = self.catalog.codec >= PACKED;
+        if functions.iter().all(|f| kind(f).is_some() || has_statistics && statistic(f).is_some()) {
+            let call = |f: &&AggregateFunction| Ok(call(f, below)?.mapped(|column| column + shift));
+            return functions.iter().map(call).collect::<Result<_>>().map(AggStrategy::Hash);
+        }
+        let calls =
+            functions.iter().zip(fields).map(|(f, field)| over_group(f, field, below, shift));
+        let calls = calls.collect::<Result<_>>()?;
+        if below.logical.is_empty() {
+            // Stored rows need at least one column.
+            below.add(&lit(true))?;
+        }
+        Ok(AggStrategy::Group(calls))
     }
 }
 
@@ -221,16 +215,31 @@ fn masks(sets: &GroupingSet, place: impl Fn(&Logical) -> Option<usize>) -> Resul
     lists.into_iter().map(mask).collect()
 }
 
-/// One aggregate over all grouping sets, tagged by set ID. The empty set has a row even for empty
-/// input, so it is aggregated separately.
-fn grouping_sets(
-    input: StreamPlan,
+/// Keys each group that is in canonical form by the call that represents it.
+fn key_by_representatives(
+    plan: &mut StreamPlan,
+    keys: &[Logical],
+    functions: &[&AggregateFunction],
+) {
+    for (group, key) in keys.iter().enumerate().filter(|(_, key)| without_canonical(key) != *key) {
+        let represents = |call: &&AggregateFunction| {
+            call.func.name() == "min"
+                && call.params.filter.is_none()
+                && unalias(&call.params.args[0]) == unalias(without_canonical(key))
+        };
+        if let Some(call) = functions.iter().position(represents) {
+            key_by_representative(plan, group, keys.len() + call);
+        }
+    }
+}
+
+/// For each grouping set, the columns of an expanded row: the groups, the set's ID, and the input.
+fn expanded_rows(
+    input: &StreamPlan,
     groups: usize,
     masks: &[Vec<bool>],
     id: &Field,
-    calls: &AggStrategy,
-    outputs: &dyn Fn(&StreamPlan) -> Vec<Field>,
-) -> Result<StreamPlan> {
+) -> Result<Vec<Vec<Expr>>> {
     let constant = |value: ScalarValue| {
         let text = value.to_string();
         let nullable = value.is_null();
@@ -261,7 +270,7 @@ fn grouping_sets(
         .enumerate()
         .map(|(i, f)| column_expr(i, f))
         .collect::<Result<Vec<_>>>()?;
-    let (mut lists, mut totals) = (Vec::new(), Vec::new());
+    let mut lists = Vec::new();
     for (set, mask) in masks.iter().enumerate() {
         let mut list = Vec::new();
         for (group, is_null) in mask.iter().enumerate() {
@@ -269,6 +278,24 @@ fn grouping_sets(
         }
         list.push(number(set)?);
         list.extend(all.iter().cloned());
+        lists.push(list);
+    }
+    Ok(lists)
+}
+
+/// One aggregate over all grouping sets, tagged by set ID. The empty set has a row even for empty
+/// input, so it is aggregated separately.
+fn grouping_sets(
+    input: StreamPlan,
+    groups: usize,
+    masks: &[Vec<bool>],
+    id: &Field,
+    calls: &AggStrategy,
+    outputs: &dyn Fn(&StreamPlan) -> Vec<Field>,
+) -> Result<StreamPlan> {
+    let mut lists = Vec::new();
+    let mut totals = Vec::new();
+    for (mask, list) in masks.iter().zip(expanded_rows(&input, groups, masks, id)?) {
         if mask.contains(&false) { lists.push(list) } else { totals.push(list) }
     }
     let nullable = input.schema[..groups].iter().map(|f| f.clone().with_nullable(true));

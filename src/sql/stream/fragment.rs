@@ -4,7 +4,7 @@
 //! operators are linear. Numbers count from 1 within the graph; the materialised table has
 //! [`MAIN_TABLE`], the errors table [`ERRORS_TABLE`].
 
-use super::ordered::{PartitionOrder, TopOp};
+use super::ordered::{AsOfOp, PartitionOrder, TopOp};
 use super::plan::{HashJoinOp, RowDistribution, StreamOp, StreamPlan, column_expr};
 use super::recursion::{RecursiveStep, RecursiveStepOp};
 use super::{ERRORS_TABLE, MAIN_TABLE};
@@ -14,7 +14,7 @@ use eddyline_expr::aggregates;
 use eddyline_expr::windows::CompiledWindow;
 use eddyline_protocol::error_record::{ERRORS_KEY, errors_schema};
 use eddyline_protocol::plan::{
-    AsOfNode, ExpandNode, GroupAggNode, JoinNode, JoinSide, MaterializeMode, MaterializeNode,
+    AsOfNode, ExpandNode, Expr, GroupAggNode, JoinNode, JoinSide, MaterializeMode, MaterializeNode,
     OrderedRows, Parallelism, RecursionNode, RecursionStep, RecursionStepKind, StateExpiry,
     TopNNode, WindowNode,
 };
@@ -265,90 +265,21 @@ impl GraphBuilder {
                 self.chain(plan, OperatorKind::Project { exprs })
             }
             StreamOp::Agg { group, calls, .. } => self.open_aggregate(plan, group, calls),
-            StreamOp::GroupAgg { group, calls } => {
-                // An invalid constant argument must fail the statement.
-                let input = plan.inputs[0].arrow_schema();
-                calls.iter().try_for_each(|c| aggregates::check(&c.bytes, &input))?;
-                let order =
-                    PartitionOrder { partition: group.clone(), order: Vec::new(), ties: None };
-                let rows = self.ordered(plan, "group_agg", &order);
-                let given = vec![Field::new("given", DataType::Boolean, false)];
-                let global = group.is_empty().then(|| self.table("given", given, Vec::new(), 0));
-                self.chain(
-                    plan,
-                    OperatorKind::GroupAgg(Box::new(GroupAggNode {
-                        rows,
-                        calls: calls.clone(),
-                        global,
-                    })),
-                )
-            }
+            StreamOp::GroupAgg { group, calls } => self.open_group_aggregate(plan, group, calls),
             StreamOp::Expand { lists } => {
                 self.chain(plan, OperatorKind::Expand(ExpandNode { lists: lists.clone() }))
             }
             StreamOp::Unnest(unnest) => self.chain(plan, OperatorKind::Unnest(unnest.clone())),
-            StreamOp::Top(top) => {
-                let rows = self.ordered(plan, "top", &top.rows);
-                let append_only = plan.inputs[0].append_only;
-                let TopOp { rank, offset, limit, numbered, .. } = *top;
-                self.chain(
-                    plan,
-                    OperatorKind::Top(Box::new(TopNNode {
-                        rows,
-                        rank,
-                        offset,
-                        limit,
-                        numbered,
-                        append_only,
-                    })),
-                )
-            }
-            StreamOp::Window { rows, functions, .. } => {
-                let input = plan.inputs[0].arrow_schema();
-                functions
-                    .iter()
-                    .try_for_each(|f| CompiledWindow::compile(&f.bytes, &input).map(|_| ()))?;
-                let rows = self.ordered(plan, "window", rows);
-                self.chain(
-                    plan,
-                    OperatorKind::Window(Box::new(WindowNode {
-                        rows,
-                        functions: functions.clone(),
-                    })),
-                )
-            }
+            StreamOp::Top(top) => self.open_top(plan, top),
+            StreamOp::Window { rows, functions, .. } => self.open_window(plan, rows, functions),
             StreamOp::Union => {
                 let feeds = plan.inputs.iter().map(|i| self.feed(i)).collect::<Result<Vec<_>>>()?;
                 self.open_receive(feeds, Dispatch::Forward, Parallelism::Default, schema)
             }
-            StreamOp::Exchange { hash } => {
-                let input = &plan.inputs[0];
-                let feeds = match &input.op {
-                    StreamOp::Union => {
-                        input.inputs.iter().map(|i| self.feed(i)).collect::<Result<Vec<_>>>()?
-                    }
-                    _ => vec![self.feed(input)?],
-                };
-                let parallelism =
-                    if hash.is_empty() { Parallelism::Single } else { Parallelism::Default };
-                self.open_receive(feeds, dispatch(hash), parallelism, schema)
-            }
+            StreamOp::Exchange { hash } => self.open_exchange(plan, hash),
             StreamOp::Join(join) => self.open_join(plan, join),
             StreamOp::IndexJoin(join) => self.open_index_join(plan, join),
-            StreamOp::AsOf(join) => {
-                let rows = OrderedRows {
-                    peers: join.rows.partition.len() + 2,
-                    ..self.ordered(plan, "asof", &join.rows)
-                };
-                self.chain(
-                    plan,
-                    OperatorKind::AsOfJoin(Box::new(AsOfNode {
-                        rows,
-                        is_inclusive: join.is_inclusive,
-                        values: join.values.clone(),
-                    })),
-                )
-            }
+            StreamOp::AsOf(join) => self.open_as_of_join(plan, join),
             StreamOp::TemporalJoin(join) => self.open_temporal_join(plan, join),
             StreamOp::Model(op) => self.open_model(plan, op),
             StreamOp::FunctionCall(op) => self.open_function_call(plan, op),
@@ -359,6 +290,65 @@ impl GraphBuilder {
                 "the recursive query {name} is read outside its recursive term"
             ))),
         }
+    }
+
+    fn open_group_aggregate(
+        &mut self,
+        plan: &StreamPlan,
+        group: &[usize],
+        calls: &[Expr],
+    ) -> Result<OpenFragment> {
+        // An invalid constant argument must fail the statement.
+        let input = plan.inputs[0].arrow_schema();
+        calls.iter().try_for_each(|c| aggregates::check(&c.bytes, &input))?;
+        let order = PartitionOrder { partition: group.to_vec(), order: Vec::new(), ties: None };
+        let rows = self.ordered(plan, "group_agg", &order);
+        let given = vec![Field::new("given", DataType::Boolean, false)];
+        let global = group.is_empty().then(|| self.table("given", given, Vec::new(), 0));
+        let node = GroupAggNode { rows, calls: calls.to_vec(), global };
+        self.chain(plan, OperatorKind::GroupAgg(Box::new(node)))
+    }
+
+    fn open_top(&mut self, plan: &StreamPlan, top: &TopOp) -> Result<OpenFragment> {
+        let rows = self.ordered(plan, "top", &top.rows);
+        let append_only = plan.inputs[0].append_only;
+        let TopOp { rank, offset, limit, numbered, .. } = *top;
+        let node = TopNNode { rows, rank, offset, limit, numbered, append_only };
+        self.chain(plan, OperatorKind::Top(Box::new(node)))
+    }
+
+    fn open_window(
+        &mut self,
+        plan: &StreamPlan,
+        rows: &PartitionOrder,
+        functions: &[Expr],
+    ) -> Result<OpenFragment> {
+        let input = plan.inputs[0].arrow_schema();
+        functions.iter().try_for_each(|f| CompiledWindow::compile(&f.bytes, &input).map(|_| ()))?;
+        let rows = self.ordered(plan, "window", rows);
+        let node = WindowNode { rows, functions: functions.to_vec() };
+        self.chain(plan, OperatorKind::Window(Box::new(node)))
+    }
+
+    fn open_exchange(&mut self, plan: &StreamPlan, hash: &[usize]) -> Result<OpenFragment> {
+        let input = &plan.inputs[0];
+        let feeds = match &input.op {
+            StreamOp::Union => {
+                input.inputs.iter().map(|i| self.feed(i)).collect::<Result<Vec<_>>>()?
+            }
+            _ => vec![self.feed(input)?],
+        };
+        let parallelism = if hash.is_empty() { Parallelism::Single } else { Parallelism::Default };
+        self.open_receive(feeds, dispatch(hash), parallelism, plan.arrow_schema())
+    }
+
+    fn open_as_of_join(&mut self, plan: &StreamPlan, join: &AsOfOp) -> Result<OpenFragment> {
+        let rows = OrderedRows {
+            peers: join.rows.partition.len() + 2,
+            ..self.ordered(plan, "asof", &join.rows)
+        };
+        let node = AsOfNode { rows, is_inclusive: join.is_inclusive, values: join.values.clone() };
+        self.chain(plan, OperatorKind::AsOfJoin(Box::new(node)))
     }
 
     pub(crate) fn chain(&mut self, plan: &StreamPlan, kind: OperatorKind) -> Result<OpenFragment> {

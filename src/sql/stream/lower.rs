@@ -71,27 +71,7 @@ impl StreamPlanner<'_> {
                 self.lower(&filter.input, need_key)
             }
             LogicalPlan::Filter(filter) if has_now(&filter.predicate) => {
-                // Conditions without `now()` may be the limit of a top-N.
-                let (timed, plain): (Vec<_>, Vec<_>) =
-                    split_conjunction_owned(filter.predicate.clone())
-                        .into_iter()
-                        .partition(has_now);
-                let below = match conjunction(plain) {
-                    Some(plain) => LogicalPlan::Filter(
-                        guarded(plain)
-                            .and_then(|plain| Filter::try_new(plain, filter.input.clone()))
-                            .map_err(from_datafusion)?,
-                    ),
-                    None => filter.input.as_ref().clone(),
-                };
-                timed.iter().try_fold(self.lower(&below, true)?, |input, condition| {
-                    match arrival_condition(&input, filter.input.schema(), condition)
-                        .filter(|_| self.closes)
-                    {
-                        Some(predicate) => Ok(filter_plan(input, predicate)),
-                        None => clock_filter(input, filter.input.schema(), condition, None),
-                    }
-                })
+                self.filter_by_clock(filter)
             }
             LogicalPlan::Filter(filter) => {
                 if let Some(ranked) = self.ranked(filter, need_key)? {
@@ -108,24 +88,7 @@ impl StreamPlanner<'_> {
             }
             LogicalPlan::Join(join) => self.join(join, need_key).and_then(|plan| self.closed(plan)),
             LogicalPlan::RecursiveQuery(query) => self.recursion(query),
-            LogicalPlan::Union(union) => {
-                let width = union.schema.fields().len();
-                let inputs = union
-                    .inputs
-                    .iter()
-                    .map(|i| Ok(self.lower(i, false)?.select((0..width).collect())))
-                    .collect::<Result<Vec<_>>>()?;
-                let schema = union.schema.fields().iter().map(|f| f.as_ref().clone()).collect();
-                let append_only = inputs.iter().all(|i| i.append_only);
-                Ok(StreamPlan {
-                    op: StreamOp::Union,
-                    inputs,
-                    schema,
-                    key: None,
-                    append_only,
-                    dist: RowDistribution::Any,
-                })
-            }
+            LogicalPlan::Union(union) => self.union_all(union),
             LogicalPlan::EmptyRelation(e) if e.produce_one_row => Ok(one_row()),
             LogicalPlan::EmptyRelation(e) => {
                 Ok(nothing(e.schema.fields().iter().map(|f| f.as_ref().clone()).collect()))
@@ -156,6 +119,48 @@ impl StreamPlanner<'_> {
             }
             other => Err(refuse(other)),
         }
+    }
+
+    fn filter_by_clock(&mut self, filter: &Filter) -> Result<StreamPlan> {
+        // Conditions without `now()` may be the limit of a top-N.
+        let (timed, plain): (Vec<_>, Vec<_>) =
+            split_conjunction_owned(filter.predicate.clone()).into_iter().partition(has_now);
+        let below = match conjunction(plain) {
+            Some(plain) => LogicalPlan::Filter(
+                guarded(plain)
+                    .and_then(|plain| Filter::try_new(plain, filter.input.clone()))
+                    .map_err(from_datafusion)?,
+            ),
+            None => filter.input.as_ref().clone(),
+        };
+        timed.iter().try_fold(
+            self.lower(&below, true)?,
+            |input, condition| match arrival_condition(&input, filter.input.schema(), condition)
+                .filter(|_| self.closes)
+            {
+                Some(predicate) => Ok(filter_plan(input, predicate)),
+                None => clock_filter(input, filter.input.schema(), condition, None),
+            },
+        )
+    }
+
+    fn union_all(&mut self, union: &logical_expr::Union) -> Result<StreamPlan> {
+        let width = union.schema.fields().len();
+        let inputs = union
+            .inputs
+            .iter()
+            .map(|i| Ok(self.lower(i, false)?.select((0..width).collect())))
+            .collect::<Result<Vec<_>>>()?;
+        let schema = union.schema.fields().iter().map(|f| f.as_ref().clone()).collect();
+        let append_only = inputs.iter().all(|i| i.append_only);
+        Ok(StreamPlan {
+            op: StreamOp::Union,
+            inputs,
+            schema,
+            key: None,
+            append_only,
+            dist: RowDistribution::Any,
+        })
     }
 
     fn scan(&mut self, scan: &TableScan, need_key: bool) -> Result<StreamPlan> {
