@@ -460,29 +460,31 @@ fn no_bytes_break_a_decoder() {
     }
 }
 
-/// Rates of decoding events of about 200 bytes into five columns, on one core: `cargo test
-/// --release -p eddyline-formats -- --ignored --nocapture rates`.
-#[test]
-#[ignore = "a benchmark"]
-#[allow(clippy::disallowed_methods, reason = "it measures")]
-fn rates_of_decoders() {
-    const EVENTS: usize = 500_000;
-    let columns = || {
-        let column = |name: &str, data_type| ColumnDef::new(name, data_type);
-        let at = DataType::Timestamp(TimeUnit::Microsecond, None);
-        vec![
-            column("auction", DataType::Int64),
-            column("bidder", DataType::Int64),
-            column("price", DataType::Int64),
-            column("channel", DataType::Utf8),
-            column("date_time", at),
-        ]
-    };
+/// The number of events that each rate is measured on.
+const EVENTS: usize = 500_000;
+
+fn bid_columns() -> Vec<ColumnDef> {
+    let column = |name: &str, data_type| ColumnDef::new(name, data_type);
+    let at = DataType::Timestamp(TimeUnit::Microsecond, None);
+    vec![
+        column("auction", DataType::Int64),
+        column("bidder", DataType::Int64),
+        column("price", DataType::Int64),
+        column("channel", DataType::Utf8),
+        column("date_time", at),
+    ]
+}
+
+fn json_bids() -> Vec<Vec<u8>> {
     let extra = "x".repeat(60);
-    let json: Vec<Vec<u8>> = (0..EVENTS)
+    (0..EVENTS)
         .map(|n| format!(r#"{{"auction":{},"bidder":{},"price":{},"channel":"channel-{}","url":"https://auction.example/item/{}","date_time":"2026-01-01T10:00:{:02}.123","extra":"{extra}"}}"#, n * 7, n * 13 % 9973, n * 31 % 100_000, n % 50, n, n % 60).into_bytes())
-        .collect();
-    let records: Vec<Vec<u8>> = (0..EVENTS as i64)
+        .collect()
+}
+
+fn avro_bids() -> Vec<Vec<u8>> {
+    let extra = "x".repeat(60);
+    (0..EVENTS as i64)
         .map(|n| {
             let row = AvroBytes::default()
                 .long(n * 7)
@@ -497,47 +499,12 @@ fn rates_of_decoders() {
                     .0,
             )
         })
-        .collect();
-    let measure = |what: &str, bytes: usize, run: &mut dyn FnMut()| {
-        let best = (0..5).map(|_| {
-            let start = std::time::Instant::now();
-            run();
-            start.elapsed().as_secs_f64()
-        });
-        let seconds = best.fold(f64::MAX, f64::min);
-        println!(
-            "{what}: {:.2} M events/s, {:.0} MB/s, {} bytes each",
-            EVENTS as f64 / seconds / 1e6,
-            bytes as f64 / seconds / 1e6,
-            bytes / EVENTS
-        );
-    };
-    let schema = r#"{"type":"record","name":"Bid","fields":[{"name":"auction","type":"long"},{"name":"bidder","type":"long"},{"name":"price","type":"long"},
-        {"name":"channel","type":"string"},{"name":"url","type":"string"},{"name":"date_time","type":{"type":"long","logicalType":"timestamp-micros"}},{"name":"extra","type":"string"}]}"#;
-    for (what, encoding, messages) in [("JSON", JSON, &json), ("Avro", SCHEMA, &records)] {
-        let mut decoder = decoder(ChangeFormat::Plain, encoding, columns());
-        decoder.load_schema(1, avro(schema));
-        measure(what, messages.iter().map(Vec::len).sum(), &mut || {
-            for part in messages.chunks(4096) {
-                for message in part {
-                    decoder
-                        .decode(&SourceMessage { value: Some(message), ..SourceMessage::default() })
-                        .unwrap();
-                }
-                assert_eq!(decoder.columns.finish().unwrap().num_rows(), part.len());
-            }
-        });
-    }
-    let names = [
-        ("auction", 3),
-        ("bidder", 3),
-        ("price", 3),
-        ("channel", 9),
-        ("url", 9),
-        ("date_time", 3),
-        ("extra", 9),
-    ];
-    let protobuf: Vec<Vec<u8>> = (0..EVENTS as u64)
+        .collect()
+}
+
+fn protobuf_bids() -> Vec<Vec<u8>> {
+    let extra = "x".repeat(60);
+    (0..EVENTS as u64)
         .map(|n| {
             let number = |tag: u8, mut rest: u64| {
                 let mut out = vec![tag];
@@ -562,8 +529,59 @@ fn rates_of_decoders() {
             ]
             .concat()
         })
-        .collect();
-    let mut decoder = self::decoder(ChangeFormat::Plain, SCHEMA, columns());
+        .collect()
+}
+
+#[allow(clippy::disallowed_methods, reason = "it measures")]
+fn measure(what: &str, bytes: usize, run: &mut dyn FnMut()) {
+    let best = (0..5).map(|_| {
+        let start = std::time::Instant::now();
+        run();
+        start.elapsed().as_secs_f64()
+    });
+    let seconds = best.fold(f64::MAX, f64::min);
+    println!(
+        "{what}: {:.2} M events/s, {:.0} MB/s, {} bytes each",
+        EVENTS as f64 / seconds / 1e6,
+        bytes as f64 / seconds / 1e6,
+        bytes / EVENTS
+    );
+}
+
+/// Rates of decoding events of about 200 bytes into five columns, on one core: `cargo test
+/// --release -p eddyline-formats -- --ignored --nocapture rates`.
+#[test]
+#[ignore = "a benchmark"]
+fn rates_of_decoders() {
+    let json = json_bids();
+    let records = avro_bids();
+    let schema = r#"{"type":"record","name":"Bid","fields":[{"name":"auction","type":"long"},{"name":"bidder","type":"long"},{"name":"price","type":"long"},
+        {"name":"channel","type":"string"},{"name":"url","type":"string"},{"name":"date_time","type":{"type":"long","logicalType":"timestamp-micros"}},{"name":"extra","type":"string"}]}"#;
+    for (what, encoding, messages) in [("JSON", JSON, &json), ("Avro", SCHEMA, &records)] {
+        let mut decoder = decoder(ChangeFormat::Plain, encoding, bid_columns());
+        decoder.load_schema(1, avro(schema));
+        measure(what, messages.iter().map(Vec::len).sum(), &mut || {
+            for part in messages.chunks(4096) {
+                for message in part {
+                    decoder
+                        .decode(&SourceMessage { value: Some(message), ..SourceMessage::default() })
+                        .unwrap();
+                }
+                assert_eq!(decoder.columns.finish().unwrap().num_rows(), part.len());
+            }
+        });
+    }
+    let names = [
+        ("auction", 3),
+        ("bidder", 3),
+        ("price", 3),
+        ("channel", 9),
+        ("url", 9),
+        ("date_time", 3),
+        ("extra", 9),
+    ];
+    let protobuf = protobuf_bids();
+    let mut decoder = self::decoder(ChangeFormat::Plain, SCHEMA, bid_columns());
     decoder.set_schema(&SchemaSource::new("PROTOBUF", flat_descriptor(&names))).unwrap();
     measure("Protobuf", protobuf.iter().map(Vec::len).sum(), &mut || {
         for part in protobuf.chunks(4096) {
@@ -575,7 +593,7 @@ fn rates_of_decoders() {
             assert_eq!(decoder.columns.finish().unwrap().num_rows(), part.len());
         }
     });
-    let schema = eddyline_protocol::catalog::schema_of(&columns());
+    let schema = eddyline_protocol::catalog::schema_of(&bid_columns());
     measure("JSON by arrow-json", json.iter().map(Vec::len).sum(), &mut || {
         let mut decoder = arrow::json::ReaderBuilder::new(schema.clone())
             .with_batch_size(4096)

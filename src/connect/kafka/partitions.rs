@@ -98,7 +98,7 @@ pub(super) fn start_offsets(
     start: &StartupMode,
 ) -> Result<Vec<StartOffset>> {
     let timeout = spec.connection.timeout(TIMEOUT);
-    let failed = |e| consumer.context().unavailable("could not fetch offsets from Kafka", &e);
+    let failed = |e| offsets_unavailable(consumer, &e);
     let ends = wanted.iter().map(|(partition, _)| {
         Ok((*partition, consumer.fetch_watermarks(topic, *partition, timeout).map_err(failed)?))
     });
@@ -121,87 +121,19 @@ pub(super) fn start_offsets(
             .filter(is_suspect)
             .filter_map(|(partition, at)| Some((partition, at.offset, at.fingerprints.first?))),
     )?;
-    let from_time = |partition: i32, millis: i64| {
-        let mut asked = TopicPartitionList::new();
-        asked.add_partition_offset(topic, partition, Offset::Offset(millis)).map_err(failed)?;
-        let found = consumer
-            .offsets_for_times(asked, timeout)
-            .map_err(failed)?
-            .find_partition(topic, partition)
-            .map(|p| p.offset());
-        Ok::<_, Error>(if let Some(Offset::Offset(offset)) = found {
-            offset
-        } else {
-            ends[&partition].1
-        })
-    };
     let mut start_offsets = Vec::new();
     for (partition, saved) in wanted.iter().copied() {
         let (low, high) = ends[&partition];
-        let place = |offset, gap| StartOffset {
-            partition,
-            offset,
-            end: high,
-            gap,
-            fingerprints: LogFingerprint::default(),
+        let probe = PartitionProbe {
+            low,
+            high,
+            first: first.get(&partition).copied(),
+            last: last.get(&partition).copied(),
         };
-        start_offsets.push(match (saved, start) {
-            (Some(SavedOffset { offset, fingerprints }), _) => {
-                match verdict(
-                    offset,
-                    PartitionProbe {
-                        low,
-                        high,
-                        first: first.get(&partition).copied(),
-                        last: last.get(&partition).copied(),
-                    },
-                ) {
-                    LogContinuity::Intact => StartOffset { fingerprints, ..place(offset, None) },
-                    LogContinuity::Expired => place(
-                        low,
-                        Some(format!("messages {offset} to {} are no longer kept", low - 1)),
-                    ),
-                    LogContinuity::Replaced => place(
-                        low,
-                        Some(format!(
-                            "the topic was recreated after offset {offset} was reached: it is \
-                             read from the start"
-                        )),
-                    ),
-                    LogContinuity::Truncated => {
-                        // Messages newer than the last consumed one were written after the
-                        // truncation.
-                        let next = fingerprints
-                            .last
-                            .map_or(Ok(high), |(_, millis)| {
-                                from_time(partition, millis.max(0) + 1)
-                            })?
-                            .min(offset)
-                            .min(high);
-                        let gap = format!(
-                            "the partition lost messages before offset {offset} that were already \
-                             read: it is read from {next}"
-                        );
-                        StartOffset {
-                            fingerprints: LogFingerprint { last: None, ..fingerprints },
-                            ..place(next, Some(gap))
-                        }
-                    }
-                }
-            }
-            (None, StartupMode::Earliest) => place(low, None),
-            (None, StartupMode::Latest) => place(high, None),
-            (None, StartupMode::Offsets(given)) => match given.get(&partition) {
-                Some(offset) if (low..=high).contains(offset) => place(*offset, None),
-                Some(offset) => place(
-                    low,
-                    Some(format!(
-                        "offset {offset} is out of range: the partition has {low} to {high}"
-                    )),
-                ),
-                None => place(low, None),
-            },
-            (None, StartupMode::Time(time)) => place(from_time(partition, *time)?, None),
+        let log = PartitionLog { consumer, topic, partition, probe, timeout };
+        start_offsets.push(match saved {
+            Some(saved) => log.resume(saved)?,
+            None => log.begin(start)?,
         });
     }
     // Until a message is read, the one before the start identifies the log. It is no reason to
@@ -221,6 +153,97 @@ pub(super) fn start_offsets(
         }
     }
     Ok(start_offsets)
+}
+
+/// A partition as the broker has it now.
+struct PartitionLog<'a> {
+    consumer: &'a Consumer,
+    topic: &'a str,
+    partition: i32,
+    probe: PartitionProbe,
+    timeout: Duration,
+}
+
+impl PartitionLog<'_> {
+    fn place(&self, offset: i64, gap: Option<String>) -> StartOffset {
+        StartOffset {
+            partition: self.partition,
+            offset,
+            end: self.probe.high,
+            gap,
+            fingerprints: LogFingerprint::default(),
+        }
+    }
+
+    /// The first offset at or after a time, or else the end.
+    fn offset_at(&self, millis: i64) -> Result<i64> {
+        let PartitionLog { consumer, topic, partition, timeout, .. } = *self;
+        let failed = |e| offsets_unavailable(consumer, &e);
+        let mut asked = TopicPartitionList::new();
+        asked.add_partition_offset(topic, partition, Offset::Offset(millis)).map_err(failed)?;
+        let found = consumer
+            .offsets_for_times(asked, timeout)
+            .map_err(failed)?
+            .find_partition(topic, partition)
+            .map(|p| p.offset());
+        Ok(if let Some(Offset::Offset(offset)) = found { offset } else { self.probe.high })
+    }
+
+    fn resume(&self, SavedOffset { offset, fingerprints }: SavedOffset) -> Result<StartOffset> {
+        let PartitionProbe { low, high, .. } = self.probe;
+        Ok(match verdict(offset, self.probe) {
+            LogContinuity::Intact => StartOffset { fingerprints, ..self.place(offset, None) },
+            LogContinuity::Expired => self
+                .place(low, Some(format!("messages {offset} to {} are no longer kept", low - 1))),
+            LogContinuity::Replaced => self.place(
+                low,
+                Some(format!(
+                    "the topic was recreated after offset {offset} was reached: it is \
+                             read from the start"
+                )),
+            ),
+            LogContinuity::Truncated => {
+                // Messages newer than the last consumed one were written after the
+                // truncation.
+                let next = fingerprints
+                    .last
+                    .map_or(Ok(high), |(_, millis)| self.offset_at(millis.max(0) + 1))?
+                    .min(offset)
+                    .min(high);
+                let gap = format!(
+                    "the partition lost messages before offset {offset} that were already \
+                             read: it is read from {next}"
+                );
+                StartOffset {
+                    fingerprints: LogFingerprint { last: None, ..fingerprints },
+                    ..self.place(next, Some(gap))
+                }
+            }
+        })
+    }
+
+    fn begin(&self, start: &StartupMode) -> Result<StartOffset> {
+        let PartitionProbe { low, high, .. } = self.probe;
+        Ok(match start {
+            StartupMode::Earliest => self.place(low, None),
+            StartupMode::Latest => self.place(high, None),
+            StartupMode::Offsets(given) => match given.get(&self.partition) {
+                Some(offset) if (low..=high).contains(offset) => self.place(*offset, None),
+                Some(offset) => self.place(
+                    low,
+                    Some(format!(
+                        "offset {offset} is out of range: the partition has {low} to {high}"
+                    )),
+                ),
+                None => self.place(low, None),
+            },
+            StartupMode::Time(time) => self.place(self.offset_at(*time)?, None),
+        })
+    }
+}
+
+fn offsets_unavailable(consumer: &Consumer, error: &KafkaError) -> Error {
+    consumer.context().unavailable("could not fetch offsets from Kafka", error)
 }
 
 /// Whether the fingerprinted messages are unchanged, by partition. Omits messages removed by

@@ -79,6 +79,17 @@ impl VarLenBuffer {
         &self.bytes[self.ends[row] as usize..self.ends[row + 1] as usize]
     }
 
+    fn finish_text(&mut self, valid: Option<NullBuffer>) -> Result<StringArray> {
+        let (ends, bytes) = self.take();
+        Ok(StringArray::try_new(ends, bytes, valid)?)
+    }
+
+    fn finish_large_binary(&mut self, valid: Option<NullBuffer>) -> Result<LargeBinaryArray> {
+        let (ends, bytes) = self.take();
+        let ends = OffsetBuffer::new(ends.iter().map(|end| i64::from(*end)).collect());
+        Ok(LargeBinaryArray::try_new(ends, bytes, valid)?)
+    }
+
     fn take(&mut self) -> (OffsetBuffer<i32>, Buffer) {
         let VarLenBuffer { ends, bytes } = std::mem::replace(self, VarLenBuffer::new());
         (OffsetBuffer::new(ends.into()), Buffer::from_vec(bytes))
@@ -249,9 +260,6 @@ impl ValueBuffer {
         data_type: &DataType,
         valid: Option<NullBuffer>,
     ) -> Result<ArrayRef> {
-        fn take<T: ArrowNativeType>(v: &mut Vec<T>) -> ScalarBuffer<T> {
-            ScalarBuffer::from(std::mem::take(v))
-        }
         Ok(match (self, data_type) {
             (ValueBuffer::Boolean(v), _) => Arc::new(BooleanArray::new(v.finish(), valid)),
             (ValueBuffer::Int16(v), _) => Arc::new(Int16Array::new(take(v), valid)),
@@ -265,51 +273,19 @@ impl ValueBuffer {
             (ValueBuffer::WideDecimal(v, ..), _) => {
                 Arc::new(Decimal256Array::new(take(v), valid).with_data_type(data_type.clone()))
             }
-            (ValueBuffer::Text(v), _) => {
-                let (ends, bytes) = v.take();
-                Arc::new(StringArray::try_new(ends, bytes, valid)?)
-            }
+            (ValueBuffer::Text(v), _) => Arc::new(v.finish_text(valid)?),
             (ValueBuffer::Binary(v), _) => {
                 let (ends, bytes) = v.take();
                 Arc::new(BinaryArray::try_new(ends, bytes, valid)?)
             }
-            (ValueBuffer::Json(v), _) => {
-                let (ends, bytes) = v.take();
-                Arc::new(LargeBinaryArray::try_new(
-                    OffsetBuffer::new(ends.iter().map(|end| i64::from(*end)).collect()),
-                    bytes,
-                    valid,
-                )?)
-            }
+            (ValueBuffer::Json(v), _) => Arc::new(v.finish_large_binary(valid)?),
             (ValueBuffer::JsonText(v), _) => {
-                let (ends, bytes) = v.take();
-                Arc::new(arrow::array::StringViewArray::from(&arrow::array::StringArray::try_new(
-                    OffsetBuffer::new(ends.iter().copied().collect()),
-                    bytes,
-                    valid,
-                )?))
+                Arc::new(arrow::array::StringViewArray::from(&v.finish_text(valid)?))
             }
             (ValueBuffer::Numeric(v, _), _) => std::mem::take(v).finish(valid)?,
-            (ValueBuffer::TimeTz(v), _) => Arc::new(FixedSizeBinaryArray::try_new(
-                TIMETZ_BYTES,
-                Buffer::from_vec(std::mem::take(v).into_flattened()),
-                valid,
-            )?),
-            (ValueBuffer::Network(v), _) => {
-                let is_valid = |row: usize| valid.as_ref().is_none_or(|valid| valid.is_valid(row));
-                network::column(
-                    v.drain(..)
-                        .enumerate()
-                        .map(|(row, value)| value.filter(|_| is_valid(row)))
-                        .collect(),
-                    data_type,
-                )
-            }
-            (ValueBuffer::Uuid(v), _) => Arc::new(FixedSizeBinaryArray::try_new(
-                16,
-                Buffer::from_vec(std::mem::take(v).into_flattened()),
-                valid,
-            )?),
+            (ValueBuffer::TimeTz(v), _) => fixed_size(v, valid)?,
+            (ValueBuffer::Network(v), _) => addresses(v, data_type, valid),
+            (ValueBuffer::Uuid(v), _) => fixed_size(v, valid)?,
             (ValueBuffer::Date(v), _) => Arc::new(Date32Array::new(take(v), valid)),
             (ValueBuffer::Time(v), _) => Arc::new(Time64MicrosecondArray::new(take(v), valid)),
             (ValueBuffer::Timestamp(v, ..), DataType::Timestamp(unit, zone)) => {
@@ -328,33 +304,15 @@ impl ValueBuffer {
                 }
             }
             (ValueBuffer::Struct(columns), DataType::Struct(fields)) => {
-                Arc::new(StructArray::try_new(
-                    fields.clone(),
-                    columns.iter_mut().map(DatumColumn::finish).collect::<Result<_>>()?,
-                    valid,
-                )?)
+                let columns = columns.iter_mut().map(DatumColumn::finish).collect::<Result<_>>()?;
+                Arc::new(StructArray::try_new(fields.clone(), columns, valid)?)
             }
             (ValueBuffer::Vector(v), _) => {
                 let of = vector::precision(data_type);
                 let (field, ends, elements, _) = std::mem::take(v).finish_as(of).into_parts();
                 Arc::new(arrow::array::LargeListArray::try_new(field, ends, elements, valid)?)
             }
-            (ValueBuffer::Other(v), _) => {
-                let empty = is_scalar_struct(data_type)
-                    .then(|| if is_range(data_type) { "empty" } else { "" });
-                let filler = |row: usize| {
-                    empty.filter(|_| valid.as_ref().is_none_or(|valid| valid.is_valid(row)))
-                };
-                parse_column(
-                    data_type,
-                    &Vec::from_iter(
-                        std::mem::take(v)
-                            .iter()
-                            .enumerate()
-                            .map(|(row, text)| text.as_deref().or_else(|| filler(row))),
-                    ),
-                )?
-            }
+            (ValueBuffer::Other(v), _) => parsed(&std::mem::take(v), data_type, valid)?,
             (ValueBuffer::Timestamp(..) | ValueBuffer::List(..) | ValueBuffer::Struct(_), _) => {
                 return Err(Error::internal("a column has changed its type"));
             }
@@ -394,4 +352,39 @@ pub fn timestamps(
             PrimitiveArray::<TimestampNanosecondType>::new(values, valid).with_timezone_opt(zone),
         ),
     }
+}
+
+fn take<T: ArrowNativeType>(v: &mut Vec<T>) -> ScalarBuffer<T> {
+    ScalarBuffer::from(std::mem::take(v))
+}
+
+fn fixed_size<const N: usize>(
+    values: &mut Vec<[u8; N]>,
+    valid: Option<NullBuffer>,
+) -> Result<ArrayRef> {
+    let bytes = Buffer::from_vec(std::mem::take(values).into_flattened());
+    Ok(Arc::new(FixedSizeBinaryArray::try_new(N as i32, bytes, valid)?))
+}
+
+fn addresses(
+    values: &mut Vec<Option<InetValue>>,
+    data_type: &DataType,
+    valid: Option<NullBuffer>,
+) -> ArrayRef {
+    let is_valid = |row: usize| valid.as_ref().is_none_or(|valid| valid.is_valid(row));
+    let values = values.drain(..).enumerate().map(|(row, value)| value.filter(|_| is_valid(row)));
+    network::column(values.collect(), data_type)
+}
+
+/// A column of a type that is read from its text.
+fn parsed(
+    texts: &[Option<String>],
+    data_type: &DataType,
+    valid: Option<NullBuffer>,
+) -> Result<ArrayRef> {
+    let empty = is_scalar_struct(data_type).then(|| if is_range(data_type) { "empty" } else { "" });
+    let filler =
+        |row: usize| empty.filter(|_| valid.as_ref().is_none_or(|valid| valid.is_valid(row)));
+    let texts = texts.iter().enumerate().map(|(row, text)| text.as_deref().or_else(|| filler(row)));
+    parse_column(data_type, &Vec::from_iter(texts))
 }

@@ -6,6 +6,7 @@ use crate::convert::{column_name, shown};
 use crate::infer::SchemaSampler;
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::Peekable;
 
 /// Records that decide the delimiter.
 const SNIFFED_RECORDS: usize = 200;
@@ -136,28 +137,7 @@ impl SchemaSampler {
                     .then(|| ("delimiter", delimiter.escape_ascii().to_string())),
             );
         } else {
-            let has_titles = width > 2 || width == 2 && !options.is_header_stated;
-            let is_title = |record: &Vec<String>| {
-                has_titles
-                    && (record[1..].iter().all(String::is_empty) || 2 * record.len() <= width)
-            };
-            for title in std::iter::from_fn(|| records.next_if(is_title))
-                .take(TITLE_LINES - 1)
-                .filter(|title| !title[0].is_empty())
-            {
-                if width == 2 {
-                    let message = format!(
-                        "the line \"{}\" may be a title or the header",
-                        shown(title[0].as_bytes())
-                    );
-                    return Err(Error::user(SqlState::BAD_COPY_FORMAT, message)
-                        .with_hint("Set the option skip_lines, or header to 'true'."));
-                }
-                self.notes.insert(format!(
-                    "the line \"{}\" above the header is skipped",
-                    shown(title[0].as_bytes())
-                ));
-            }
+            self.skip_titles(&mut records, width, options)?;
             let Some(found) = records.next() else { return Ok(()) };
             header = found
                 .iter()
@@ -166,9 +146,49 @@ impl SchemaSampler {
                 })
                 .collect();
         }
-        let fields = self.fields_of_header(&distinct_names(&header), column_name)?;
+        self.add_records(&header, records, options)
+    }
+
+    /// Skips the lines above the header of a file that has `width` columns.
+    fn skip_titles(
+        &mut self,
+        records: &mut Peekable<impl Iterator<Item = Vec<String>>>,
+        width: usize,
+        options: &CsvOptions,
+    ) -> Result<()> {
+        let has_titles = width > 2 || width == 2 && !options.is_header_stated;
+        let is_title = |record: &Vec<String>| {
+            has_titles && (record[1..].iter().all(String::is_empty) || 2 * record.len() <= width)
+        };
+        for title in std::iter::from_fn(|| records.next_if(is_title))
+            .take(TITLE_LINES - 1)
+            .filter(|title| !title[0].is_empty())
+        {
+            if width == 2 {
+                let message = format!(
+                    "the line \"{}\" may be a title or the header",
+                    shown(title[0].as_bytes())
+                );
+                return Err(Error::user(SqlState::BAD_COPY_FORMAT, message)
+                    .with_hint("Set the option skip_lines, or header to 'true'."));
+            }
+            self.notes.insert(format!(
+                "the line \"{}\" above the header is skipped",
+                shown(title[0].as_bytes())
+            ));
+        }
+        Ok(())
+    }
+
+    fn add_records(
+        &mut self,
+        header: &[String],
+        records: impl Iterator<Item = Vec<String>>,
+        options: &CsvOptions,
+    ) -> Result<()> {
+        let fields = self.fields_of_header(&distinct_names(header), column_name)?;
         // Spreadsheets add columns without a name or a value.
-        fields.iter().zip(&header).for_each(|(at, name)| {
+        fields.iter().zip(header).for_each(|(at, name)| {
             self.fields[*at].is_kept |= !name.is_empty() || options.without_header
         });
         for record in records {
@@ -184,7 +204,7 @@ impl SchemaSampler {
         let typed = Vec::from_iter(
             fields
                 .iter()
-                .zip(&header)
+                .zip(header)
                 .filter_map(|(at, name)| self.fields[*at].could_hold(name, &self.styles)),
         );
         if !options.is_header_stated && !typed.is_empty() && !typed.contains(&false) {

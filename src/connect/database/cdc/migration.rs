@@ -367,35 +367,22 @@ impl TrackedSchema {
         let mut retyped = Vec::from_iter(self.bindings.iter().filter_map(new_type));
         let ours = |theirs: &SourceColumn| table.columns.get(self.positions(theirs.number).min()?);
         let key = Vec::from_iter(definition.key.iter().filter_map(|name| definition.named(name)));
-        let key_list = key
-            .iter()
-            .map(|theirs| quoted(ours(theirs).map_or(&theirs.name, |ours| &ours.name)))
-            .collect::<Vec<_>>()
-            .join(", ");
-        let own_key = table
-            .key
-            .iter()
-            .filter(|_| table.has_primary_key())
-            .map(|at| self.source_of(*at).map(|theirs| theirs.number));
+        let names = key.iter().map(|theirs| ours(theirs).map_or(&theirs.name, |ours| &ours.name));
+        let key_list = Vec::from_iter(names.map(|name| quoted(name))).join(", ");
+        let missing = || key.iter().copied().filter(|theirs| ours(theirs).is_none());
         let retypes = self.bindings.iter().filter_map(|binding| {
             Some(ColumnChange::Retype(binding.position, new_type(binding)?.1))
         });
-        let changes = Vec::from_iter(retypes.chain(
-            key.iter().filter(|theirs| ours(theirs).is_none()).map(|theirs| addition(theirs)),
-        ));
+        let changes = Vec::from_iter(retypes.chain(missing().map(addition)));
         let mut actions = Vec::new();
         let mut obstacles = Vec::new();
-        if own_key.collect::<BTreeSet<_>>()
-            != key.iter().map(|theirs| Some(theirs.number)).collect()
-        {
+        if self.own_key(table) != key.iter().map(|theirs| Some(theirs.number)).collect() {
             actions.extend(
                 table
                     .has_primary_key()
                     .then(|| format!("DROP CONSTRAINT {}", quoted(&table.key_name()))),
             );
-            actions.extend(
-                key.iter().filter(|theirs| ours(theirs).is_none()).map(|theirs| add_column(theirs)),
-            );
+            actions.extend(missing().map(add_column));
             actions.extend((!key.is_empty()).then(|| format!("ADD PRIMARY KEY ({key_list})")));
             obstacles.push(format!(
                 "GROUP BY {key_list} HAVING count(*) > 1 OR num_nulls({key_list}) > 0"
@@ -404,20 +391,12 @@ impl TrackedSchema {
             return None;
         }
         let plan = |retyped: &[(&ColumnDef, String)], converts: bool| {
-            let alter = |(column, to): &(&ColumnDef, String)| {
-                let using = if converts {
-                    format!(" USING {}::{to}", quoted(&column.name))
-                } else {
-                    String::new()
-                };
-                format!("ALTER COLUMN {} TYPE {to}{using}", quoted(&column.name))
-            };
-            migration(
-                table,
-                MigrationKind::Rewrite,
-                changes.clone(),
-                retyped.iter().map(alter).chain(actions.clone()).collect::<Vec<_>>().join(", "),
-            )
+            let actions = retyped
+                .iter()
+                .map(|(column, to)| type_change(column, to, converts))
+                .chain(actions.clone());
+            let actions = actions.collect::<Vec<_>>().join(", ");
+            migration(table, MigrationKind::Rewrite, changes.clone(), actions)
         };
         let plain = plan(&retyped, false);
         let Some(first_key) = key.first().and_then(|theirs| ours(theirs)) else {
@@ -425,34 +404,59 @@ impl TrackedSchema {
         };
         if retyped.is_empty() {
             // USING makes a rewrite keep the rows.
-            let same = if has_type(first_key, &key[0].sql_type) {
-                key[0].sql_type.clone()
-            } else {
-                sql_types::sql_name(&first_key.data_type)
-            };
-            retyped.push((first_key, same));
+            retyped.push((first_key, same_type(first_key, key[0])));
         }
         for (column, to) in &retyped {
-            let name = quoted(&column.name);
-            obstacles.push(match key.iter().any(|theirs| ours(theirs) == Some(column)) {
-                true => format!(
-                    "WHERE {name}::{to}::{} IS DISTINCT FROM {name}",
-                    sql_types::sql_name(&column.data_type)
-                ),
-                false => format!("WHERE length({name}::{to}::text) < 0"),
+            let is_key = key.iter().any(|theirs| ours(theirs) == Some(column));
+            obstacles.push(if is_key {
+                changed_keys(column, to)
+            } else {
+                failing_casts(column, to)
             });
         }
-        let obstacles = obstacles
-            .iter()
-            .map(|rest| format!("SELECT 1 FROM {} {rest}", sql_name(table)))
-            .collect::<Vec<_>>()
-            .join(" UNION ALL ");
-        Some(TableMigration {
-            conversion: Some(RowConversion {
-                statement: plan(&retyped, true).statement,
-                obstacles,
-            }),
-            ..plain
-        })
+        let conversion = RowConversion {
+            statement: plan(&retyped, true).statement,
+            obstacles: any_row(table, &obstacles),
+        };
+        Some(TableMigration { conversion: Some(conversion), ..plain })
     }
+
+    /// The upstream numbers of the columns in the table's primary key.
+    fn own_key(&self, table: &Relation) -> BTreeSet<Option<u32>> {
+        let key = table.key.iter().filter(|_| table.has_primary_key());
+        key.map(|at| self.source_of(*at).map(|theirs| theirs.number)).collect()
+    }
+}
+
+fn type_change(column: &ColumnDef, to: &str, converts: bool) -> String {
+    let name = quoted(&column.name);
+    let using = if converts { format!(" USING {name}::{to}") } else { String::new() };
+    format!("ALTER COLUMN {name} TYPE {to}{using}")
+}
+
+/// A name of the type that a column has now, preferably the upstream one.
+fn same_type(ours: &ColumnDef, theirs: &SourceColumn) -> String {
+    if has_type(ours, &theirs.sql_type) {
+        theirs.sql_type.clone()
+    } else {
+        sql_types::sql_name(&ours.data_type)
+    }
+}
+
+/// A clause that selects the rows whose value does not survive the cast.
+fn changed_keys(column: &ColumnDef, to: &str) -> String {
+    let name = quoted(&column.name);
+    let from = sql_types::sql_name(&column.data_type);
+    format!("WHERE {name}::{to}::{from} IS DISTINCT FROM {name}")
+}
+
+/// A clause that selects nothing, and fails if the cast does.
+fn failing_casts(column: &ColumnDef, to: &str) -> String {
+    format!("WHERE length({}::{to}::text) < 0", quoted(&column.name))
+}
+
+/// A query that has a row if any of the clauses selects one.
+fn any_row(table: &Relation, clauses: &[String]) -> String {
+    let queries = clauses.iter().map(|rest| format!("SELECT 1 FROM {} {rest}", sql_name(table)));
+    queries.collect::<Vec<_>>().join(" UNION ALL ")
 }

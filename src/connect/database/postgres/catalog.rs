@@ -241,7 +241,8 @@ impl UpstreamCatalog for PostgresSource {
             oid_of(table)
         );
         let class = self.client.query(&sql).await?;
-        let (oid, kind) = (first(&class, 0), first(&class, 1));
+        let oid = first(&class, 0);
+        let kind = first(&class, 1);
         if class.is_empty() {
             let error = Error::user(
                 SqlState::UNDEFINED_TABLE,
@@ -255,11 +256,9 @@ impl UpstreamCatalog for PostgresSource {
                 format!("{table} is not a table, so its changes are not in the WAL"),
             )));
         }
-        let (attributes, leaves, membership) = (
-            self.attributes(oid).await?,
-            self.leaves(oid, inherits).await?,
-            self.membership(table).await?,
-        );
+        let attributes = self.attributes(oid).await?;
+        let leaves = self.leaves(oid, inherits).await?;
+        let membership = self.membership(table).await?;
         let (columns, key) = columns(&attributes, &membership);
         let is_full = leaves.iter().any(|leaf| field(leaf, 1) == "f");
         let is_needed = |name: &str| {
@@ -272,14 +271,7 @@ impl UpstreamCatalog for PostgresSource {
         let check = || {
             check_leaves(&leaves, first(&class, 2), !key.is_empty())?;
             if let Some(name) = unlogged {
-                let message = format!(
-                    "the replica identity of table {table} has the column \"{name}\", which is \
-                     not published"
-                );
-                return Err(not_ready(
-                    message,
-                    "Publish it, or use a replica identity without it.",
-                ));
+                return Err(unpublished_identity(table, name));
             }
             if is_attached {
                 membership.check(table, &self.options.publication, kind == "p")
@@ -287,62 +279,12 @@ impl UpstreamCatalog for PostgresSource {
                 Ok(())
             }
         };
-        let shape = columns.iter().map(|column| format!("{} {}", column.name, column.source_type));
-        let numbers = attributes.iter().map(|row| field(row, 6).to_owned());
-        let layout: Vec<String> = shape
-            .chain(numbers)
-            .chain(leaves.iter().map(|leaf| format!("{}:{}", field(leaf, 4), field(leaf, 5))))
-            .collect();
         let checked = check();
-        let children = leaves.iter().filter(|leaf| kind == "r" && field(leaf, 4) != oid);
-        let children =
-            Vec::from_iter(children.map(|leaf| TableName {
-                schema: field(leaf, 9).into(),
-                name: field(leaf, 10).into(),
-            }));
-        let part = |leaf: &[_]| StoragePart {
-            version: [field(leaf, 5), field(leaf, 7)].concat(),
-            is_logged: field(leaf, 8) == "t",
-            attached_by: field(leaf, 7)
-                .split(' ')
-                .filter_map(|xid| xid.parse().ok())
-                .max()
-                .filter(|_| field(leaf, 4) == field(leaf, 5)),
-        };
-        let mut found = UpstreamTable {
-            name: table.clone(),
-            oid: oid.parse().ok(),
-            last_number: columns
-                .iter()
-                .map(|column| column.number)
-                .chain(first(&class, 4).parse())
-                .max()
-                .unwrap_or(0),
-            has_hidden_columns: first(&class, 6) != "t",
-            is_partitioned: kind == "p",
-            identity: format!("{oid} {}", membership.identity),
-            version: format!("{} {}", first(&class, 3), first(&class, 5)),
-            layout: format!(
-                "{:x} {}",
-                xxhash_rust::xxh3::xxh3_64(layout.join("\0").as_bytes()),
-                first(&class, 3)
-            ),
-            estimated_rows: leaves
-                .iter()
-                .filter_map(|leaf| field(leaf, 6).parse::<u64>().ok())
-                .reduce(|all, rows| all + rows),
-            parts: leaves.iter().map(|leaf| (field(leaf, 4).to_owned(), part(leaf))).collect(),
-            filter: membership.row_filter,
-            key: if children.is_empty() { key } else { Vec::new() },
-            columns,
-            children,
-            ..UpstreamTable::default()
-        };
+        let mut found =
+            upstream_table(table, &class, &attributes, &leaves, membership, columns, key);
         let published = self.check_children(&mut found).await?;
-        Ok(check_inheritance(&found, &leaves)
-            .and(checked)
-            .and(if is_attached { published } else { Ok(()) })
-            .map(|()| found))
+        let published = if is_attached { published } else { Ok(()) };
+        Ok(check_inheritance(&found, &leaves).and(checked).and(published).map(|()| found))
     }
 
     async fn tables(&mut self, schema: &str) -> Result<Vec<String>> {
@@ -371,5 +313,76 @@ impl UpstreamCatalog for PostgresSource {
             tree(&oid_of(&table.name), !table.children.is_empty())
         );
         Ok(self.client.query(&sql).await?.iter().map(|row| field(row, 0).to_owned()).collect())
+    }
+}
+
+fn unpublished_identity(table: &TableName, name: &str) -> Error {
+    let message = format!(
+        "the replica identity of table {table} has the column \"{name}\", which is \
+                     not published"
+    );
+    not_ready(message, "Publish it, or use a replica identity without it.")
+}
+
+/// `class` is the table's row of `pg_class`, as `describe` selects it.
+fn upstream_table(
+    table: &TableName,
+    class: &TextRows,
+    attributes: &TextRows,
+    leaves: &TextRows,
+    membership: PublicationMembership,
+    columns: Vec<SourceColumn>,
+    key: Vec<String>,
+) -> UpstreamTable {
+    let oid = first(class, 0);
+    let kind = first(class, 1);
+    let shape = columns.iter().map(|column| format!("{} {}", column.name, column.source_type));
+    let numbers = attributes.iter().map(|row| field(row, 6).to_owned());
+    let layout: Vec<String> = shape
+        .chain(numbers)
+        .chain(leaves.iter().map(|leaf| format!("{}:{}", field(leaf, 4), field(leaf, 5))))
+        .collect();
+    let children = leaves.iter().filter(|leaf| kind == "r" && field(leaf, 4) != oid);
+    let children = Vec::from_iter(
+        children
+            .map(|leaf| TableName { schema: field(leaf, 9).into(), name: field(leaf, 10).into() }),
+    );
+    let part = |leaf: &[_]| StoragePart {
+        version: [field(leaf, 5), field(leaf, 7)].concat(),
+        is_logged: field(leaf, 8) == "t",
+        attached_by: field(leaf, 7)
+            .split(' ')
+            .filter_map(|xid| xid.parse().ok())
+            .max()
+            .filter(|_| field(leaf, 4) == field(leaf, 5)),
+    };
+    UpstreamTable {
+        name: table.clone(),
+        oid: oid.parse().ok(),
+        last_number: columns
+            .iter()
+            .map(|column| column.number)
+            .chain(first(class, 4).parse())
+            .max()
+            .unwrap_or(0),
+        has_hidden_columns: first(class, 6) != "t",
+        is_partitioned: kind == "p",
+        identity: format!("{oid} {}", membership.identity),
+        version: format!("{} {}", first(class, 3), first(class, 5)),
+        layout: format!(
+            "{:x} {}",
+            xxhash_rust::xxh3::xxh3_64(layout.join("\0").as_bytes()),
+            first(class, 3)
+        ),
+        estimated_rows: leaves
+            .iter()
+            .filter_map(|leaf| field(leaf, 6).parse::<u64>().ok())
+            .reduce(|all, rows| all + rows),
+        parts: leaves.iter().map(|leaf| (field(leaf, 4).to_owned(), part(leaf))).collect(),
+        filter: membership.row_filter,
+        key: if children.is_empty() { key } else { Vec::new() },
+        columns,
+        children,
+        ..UpstreamTable::default()
     }
 }

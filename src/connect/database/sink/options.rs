@@ -54,60 +54,11 @@ fn from_jdbc(
         ("database".to_owned(), decoded(url.path().trim_start_matches('/'))),
     ]);
     options.extend(url.port().map(|port| ("port".to_owned(), port.to_string())));
-    let flag = |wanted: &str| {
-        url.query_pairs()
-            .find(|(name, _)| name.eq_ignore_ascii_case(wanted))
-            .map(|(_, value)| !value.eq_ignore_ascii_case("false"))
-    };
-    // As in the drivers, `sslmode` overrides these older parameters.
-    let mode =
-        match (flag("ssl"), flag("useSSL"), flag("requireSSL"), flag("verifyServerCertificate")) {
-            (Some(false), ..) | (_, Some(false), ..) => Some("disabled"),
-            (Some(true), ..) | (.., Some(true)) => Some("verify-full"),
-            (_, Some(true), ..) | (_, _, Some(true), _) => Some("required"),
-            _ => None,
-        };
-    options.extend(mode.map(|mode| ("ssl.mode".to_owned(), mode.to_owned())));
+    options.extend(legacy_ssl_mode(&url).map(|mode| ("ssl.mode".to_owned(), mode.to_owned())));
     for (name, value) in url.query_pairs() {
-        let is = |values: &[&str]| values.iter().any(|known| value.eq_ignore_ascii_case(known));
-        let option = match name.to_lowercase().as_str() {
-            "user" => "user",
-            "password" => "password",
-            "sslmode" => "ssl.mode",
-            "sslrootcert" => "ssl.root.cert",
-            "currentschema" => "schema",
-            "ssl" | "usessl" | "requiressl" | "verifyservercertificate"
-                if is(&["true", "false", ""]) =>
-            {
-                continue;
-            }
-            // These ask for what the sink does in any case.
-            "allowpublickeyretrieval"
-            | "useunicode"
-            | "autoreconnect"
-            | "rewritebatchedstatements"
-            | "rewritebatchedinserts"
-            | "tcpkeepalive"
-                if is(&["true"]) =>
-            {
-                continue;
-            }
-            "characterencoding" if is(&["utf8", "utf-8", "utf8mb4"]) => continue,
-            "servertimezone" | "connectiontimezone" if is(&["UTC", "GMT"]) => continue,
-            // It concerns only reads.
-            "zerodatetimebehavior" => continue,
-            "preparethreshold" if is(&["0"]) => continue,
-            "stringtype" if is(&["unspecified"]) => continue,
-            _ => {
-                return Err(invalid(
-                    URL,
-                    &format!("...{name}=..."),
-                    "parameters such as user, password, sslmode, useSSL, sslrootcert and \
-                     currentSchema",
-                ));
-            }
-        };
-        options.insert(option.to_owned(), value.into_owned());
+        if let Some(option) = option_of_parameter(&name, &value)? {
+            options.insert(option.to_owned(), value.into_owned());
+        }
     }
     let renamed = |name: &String| {
         ["table", "schema"]
@@ -122,6 +73,63 @@ fn from_jdbc(
             .map(|(name, value)| (renamed(name), value.clone())),
     );
     Ok((dialect, options))
+}
+
+/// As in the drivers, `sslmode` overrides these older parameters.
+fn legacy_ssl_mode(url: &reqwest::Url) -> Option<&'static str> {
+    let flag = |wanted: &str| {
+        url.query_pairs()
+            .find(|(name, _)| name.eq_ignore_ascii_case(wanted))
+            .map(|(_, value)| !value.eq_ignore_ascii_case("false"))
+    };
+    match (flag("ssl"), flag("useSSL"), flag("requireSSL"), flag("verifyServerCertificate")) {
+        (Some(false), ..) | (_, Some(false), ..) => Some("disabled"),
+        (Some(true), ..) | (.., Some(true)) => Some("verify-full"),
+        (_, Some(true), ..) | (_, _, Some(true), _) => Some("required"),
+        _ => None,
+    }
+}
+
+/// The option that a parameter of the URL sets. `None` if it is accepted and sets none.
+fn option_of_parameter(name: &str, value: &str) -> Result<Option<&'static str>> {
+    let is = |values: &[&str]| values.iter().any(|known| value.eq_ignore_ascii_case(known));
+    Ok(match name.to_lowercase().as_str() {
+        "user" => Some("user"),
+        "password" => Some("password"),
+        "sslmode" => Some("ssl.mode"),
+        "sslrootcert" => Some("ssl.root.cert"),
+        "currentschema" => Some("schema"),
+        "ssl" | "usessl" | "requiressl" | "verifyservercertificate"
+            if is(&["true", "false", ""]) =>
+        {
+            None
+        }
+        // These ask for what the sink does in any case.
+        "allowpublickeyretrieval"
+        | "useunicode"
+        | "autoreconnect"
+        | "rewritebatchedstatements"
+        | "rewritebatchedinserts"
+        | "tcpkeepalive"
+            if is(&["true"]) =>
+        {
+            None
+        }
+        "characterencoding" if is(&["utf8", "utf-8", "utf8mb4"]) => None,
+        "servertimezone" | "connectiontimezone" if is(&["UTC", "GMT"]) => None,
+        // It concerns only reads.
+        "zerodatetimebehavior" => None,
+        "preparethreshold" if is(&["0"]) => None,
+        "stringtype" if is(&["unspecified"]) => None,
+        _ => {
+            return Err(invalid(
+                URL,
+                &format!("...{name}=..."),
+                "parameters such as user, password, sslmode, useSSL, sslrootcert and \
+                     currentSchema",
+            ));
+        }
+    })
 }
 
 /// The parameter `sslrootcert` of a `jdbc` sink's URL, unless an option overrides it.
