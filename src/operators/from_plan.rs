@@ -26,7 +26,8 @@ use super::time::splits::SplitWatermarks;
 use super::time::temporal::TemporalJoin;
 use arrow::datatypes::SchemaRef;
 use eddyline_protocol::plan::{
-    DynamicFilterNode, MaterializeMode, RecursionNode, RecursionStepKind,
+    DynamicFilterNode, MaterializeMode, MaterializeNode, RecursionNode, RecursionStepKind,
+    SinkNode, VectorIndexNode,
 };
 use eddyline_protocol::{
     Fragment, FragmentGraph, FragmentHead, OperatorKind, OperatorNode, TableDesc,
@@ -136,38 +137,66 @@ pub fn chain_operator(
     node: &OperatorNode,
     input: &SchemaRef,
 ) -> Result<Box<dyn Operator>> {
+    let output = &node.schema;
+    let tables = |id| spec.table(id);
     let operator: Box<dyn Operator> = match &node.kind {
-        OperatorKind::RowId => Box::new(spec.row_id_generator(&node.schema)),
+        OperatorKind::RowId => Box::new(spec.row_id_generator(output)),
         OperatorKind::Filter { predicate } => Box::new(
             FilterOperator::new(predicate, input)?.checking_only_puts(spec.reads_changes_by_key()),
         ),
         OperatorKind::Project { exprs } => {
-            Box::new(ProjectOperator::new(exprs, input, node.schema.clone())?)
+            Box::new(ProjectOperator::new(exprs, input, output.clone())?)
         }
-        OperatorKind::HashAgg(agg) => {
-            Box::new(HashAgg::new(agg, input, node.schema.clone(), &|id| spec.table(id))?)
-        }
-        OperatorKind::PartialAgg(agg) => Box::new(PartialAgg::new(agg, input, &node.schema)?),
-        OperatorKind::Expand(expand) => Box::new(ExpandOperator::new(expand, input, &node.schema)?),
-        OperatorKind::Unnest(unnest) => Box::new(UnnestOperator::new(unnest, node.schema.clone())),
+        OperatorKind::HashAgg(agg) => Box::new(HashAgg::new(agg, input, output.clone(), &tables)?),
+        OperatorKind::PartialAgg(agg) => Box::new(PartialAgg::new(agg, input, output)?),
+        OperatorKind::Expand(expand) => Box::new(ExpandOperator::new(expand, input, output)?),
+        OperatorKind::Unnest(unnest) => Box::new(UnnestOperator::new(unnest, output.clone())),
         OperatorKind::GroupAgg(agg) => {
-            Box::new(OrderedOperator::groups(agg, input, &node.schema, &|id| spec.table(id))?)
+            Box::new(OrderedOperator::groups(agg, input, output, &tables)?)
         }
         OperatorKind::Top(top) => {
-            Box::new(OrderedOperator::top(top, input, &node.schema, spec.table(top.rows.state)?)?)
+            Box::new(OrderedOperator::top(top, input, output, spec.table(top.rows.state)?)?)
         }
-        OperatorKind::Window(window) => Box::new(OrderedOperator::window(
-            window,
-            input,
-            &node.schema,
-            spec.table(window.rows.state)?,
-        )?),
-        OperatorKind::Materialize(m) => match m.mode {
-            MaterializeMode::Keyed => Box::new(KeyedMaterializer::new(spec.table(m.table)?)?),
+        OperatorKind::Window(window) => {
+            let state = spec.table(window.rows.state)?;
+            Box::new(OrderedOperator::window(window, input, output, state)?)
+        }
+        OperatorKind::Materialize(node) => spec.materializer(node)?,
+        OperatorKind::Sink(sink) => spec.sink(sink, input)?,
+        OperatorKind::Watermark(node) => Box::new(SplitWatermarks::new(node, input, &tables)?),
+        OperatorKind::LateRows(node) => {
+            let state = spec.table(node.state)?;
+            Box::new(LateRowFilter::new(node, input, spec.graph, state, spec.shard.index == 0)?)
+        }
+        OperatorKind::DeriveWatermarks(all) => Box::new(DeriveWatermarks::new(all)?),
+        OperatorKind::DynamicFilter(filter) => spec.dynamic_filter(filter, input)?,
+        OperatorKind::AsOfJoin(join) => {
+            Box::new(OrderedOperator::as_of(join, input, output, spec.table(join.rows.state)?)?)
+        }
+        OperatorKind::VectorIndex(index) => spec.vector_index_writer(index, input)?,
+        OperatorKind::Embed(embed) => {
+            let queue = spec.call_queue(node.id)?;
+            Box::new(DeferredCallOperator::new(embed, [input, output], &tables, queue)?)
+        }
+        OperatorKind::FunctionCall(call) => {
+            let channel = spec.function_channel(node.id)?;
+            Box::new(FunctionCallOperator::new(spec, call, [input, output], channel)?)
+        }
+        OperatorKind::History(history) => {
+            Box::new(HistoryOperator::new(history, input, output, spec.table(history.state)?)?)
+        }
+    };
+    spec.expiring(operator, &node.kind.tables())
+}
+
+impl ShardSpec<'_> {
+    fn materializer(&self, node: &MaterializeNode) -> Result<Box<dyn Operator>> {
+        let table = self.table(node.table)?;
+        Ok(match node.mode {
+            MaterializeMode::Keyed => Box::new(KeyedMaterializer::new(table)?),
             MaterializeMode::Overwrite => {
-                let table = spec.table(m.table)?;
-                let partial = PartialRows::of(spec.graph, &table)?;
-                let has_row_ids = partial.is_none() && spec.row_id_generators() == 1;
+                let partial = PartialRows::of(self.graph, &table)?;
+                let has_row_ids = partial.is_none() && self.row_id_generators() == 1;
                 Box::new(
                     OverwriteMaterializer::new(table)?
                         .completing(partial)
@@ -175,82 +204,54 @@ pub fn chain_operator(
                 )
             }
             MaterializeMode::KeepFirst => {
-                Box::new(OverwriteMaterializer::new(spec.table(m.table)?)?.keeping_first())
+                Box::new(OverwriteMaterializer::new(table)?.keeping_first())
             }
-            MaterializeMode::Multiset => Box::new(MultisetMaterializer::new(spec.table(m.table)?)?),
-        },
-        OperatorKind::Sink(sink) => match &sink.log {
+            MaterializeMode::Multiset => Box::new(MultisetMaterializer::new(table)?),
+        })
+    }
+
+    fn sink(&self, sink: &SinkNode, input: &SchemaRef) -> Result<Box<dyn Operator>> {
+        Ok(match &sink.log {
             None => Box::new(BlackholeOperator::new(sink.relation)),
             Some(log) => Box::new(SinkLogWriter::new(
                 log,
                 sink.spec.writes_table() || sink.spec.writes_documents(),
                 input.clone(),
-                &|id| spec.table(id),
-                spec.handover.clone(),
+                &|id| self.table(id),
+                self.handover.clone(),
             )?),
-        },
-        OperatorKind::Watermark(node) => {
-            Box::new(SplitWatermarks::new(node, input, &|id| spec.table(id))?)
-        }
-        OperatorKind::LateRows(node) => Box::new(LateRowFilter::new(
-            node,
+        })
+    }
+
+    fn vector_index_writer(
+        &self,
+        index: &VectorIndexNode,
+        input: &SchemaRef,
+    ) -> Result<Box<dyn Operator>> {
+        let heads = self.table(
+            self.graph
+                .materialized()
+                .ok_or_else(|| Error::internal("a vector index without a table"))?,
+        )?;
+        Ok(Box::new(VectorIndexWriter::new(
+            index,
             input,
-            spec.graph,
-            spec.table(node.state)?,
-            spec.shard.index == 0,
-        )?),
-        OperatorKind::DeriveWatermarks(all) => Box::new(DeriveWatermarks::new(all)?),
-        OperatorKind::DynamicFilter(filter) => spec.dynamic_filter(filter, input)?,
-        OperatorKind::AsOfJoin(join) => Box::new(OrderedOperator::as_of(
-            join,
-            input,
-            &node.schema,
-            spec.table(join.rows.state)?,
-        )?),
-        OperatorKind::VectorIndex(index) => {
-            let heads = spec.table(
-                spec.graph
-                    .materialized()
-                    .ok_or_else(|| Error::internal("a vector index without a table"))?,
-            )?;
-            Box::new(VectorIndexWriter::new(
-                index,
-                input,
-                heads,
-                &|id| spec.table(id),
-                spec.segment_bytes,
-                spec.shared_segments.clone(),
-            )?)
-        }
-        OperatorKind::Embed(embed) => {
-            let queue = spec
-                .call_queues
-                .get(&node.id)
-                .cloned()
-                .ok_or_else(|| Error::internal("an embedding operator has no queue"))?;
-            Box::new(DeferredCallOperator::new(
-                embed,
-                [input, &node.schema],
-                &|id| spec.table(id),
-                queue,
-            )?)
-        }
-        OperatorKind::FunctionCall(call) => {
-            let channel = spec
-                .function_channels
-                .get(&node.id)
-                .cloned()
-                .ok_or_else(|| Error::internal("a function call has no channel"))?;
-            Box::new(FunctionCallOperator::new(spec, call, [input, &node.schema], channel)?)
-        }
-        OperatorKind::History(history) => Box::new(HistoryOperator::new(
-            history,
-            input,
-            &node.schema,
-            spec.table(history.state)?,
-        )?),
-    };
-    spec.expiring(operator, &node.kind.tables())
+            heads,
+            &|id| self.table(id),
+            self.segment_bytes,
+            self.shared_segments.clone(),
+        )?))
+    }
+
+    fn call_queue(&self, operator: OperatorId) -> Result<Arc<CallQueue>> {
+        let queue = self.call_queues.get(&operator).cloned();
+        queue.ok_or_else(|| Error::internal("an embedding operator has no queue"))
+    }
+
+    fn function_channel(&self, operator: OperatorId) -> Result<Arc<FunctionChannel>> {
+        let channel = self.function_channels.get(&operator).cloned();
+        channel.ok_or_else(|| Error::internal("a function call has no channel"))
+    }
 }
 
 /// The operator of a fragment's head (join, backfill). `None` for source, DML and receive heads,
