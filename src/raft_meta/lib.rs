@@ -9,6 +9,7 @@
 //! Invariants: plain barriers cost no Raft write; one Raft command packs everything that waits; no
 //! I/O and no clock in a decision; what was acknowledged survives a crash at any moment.
 
+mod alter_table;
 pub mod cluster;
 pub mod command;
 pub mod coordinator;

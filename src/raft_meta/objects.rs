@@ -2,16 +2,19 @@
 
 use crate::command::{ChangeOutcome, ChangeRejection, RejectionCode};
 use crate::state::MetaState;
-use eddyline_protocol::backfill::JobOptions;
-use eddyline_protocol::catalog::{CatalogChange, SecretDef, secret_reference};
+use eddyline_protocol::backfill::{FailedJob, JobOptions};
+use eddyline_protocol::catalog::{CatalogChange, ConnectionDef, SecretDef, secret_reference};
 use eddyline_protocol::codec::FUNCTION_REVISIONS;
 use eddyline_protocol::database::split_schema;
+use eddyline_protocol::fault::RelationFault;
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::sequence::Sequence;
-use eddyline_protocol::{Catalog, ColumnDef, FragmentGraph, FragmentHead, Relation};
+use eddyline_protocol::{Catalog, ColumnDef, FragmentHead, Relation};
 use eddyline_types::{JobId, ObjectId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+type ChangeResult = Result<ChangeOutcome, ChangeRejection>;
 
 /// Entries of `Catalog::failed_jobs`.
 const KEPT_FAILURES: usize = 100;
@@ -46,76 +49,28 @@ fn in_use(what: String, detail: String) -> ChangeRejection {
 }
 
 impl MetaState {
-    pub(crate) fn change_objects(
-        &mut self,
-        change: &CatalogChange,
-    ) -> Result<ChangeOutcome, ChangeRejection> {
+    pub(crate) fn change_objects(&mut self, change: &CatalogChange) -> ChangeResult {
         use CatalogChange as C;
-        let catalog = &self.catalog;
         match change {
-            C::CreateSchema(name) if catalog.schemas.contains(name) => {
-                Err(duplicate("schema", name))
-            }
-            C::CreateSchema(name) => self.edit(|catalog| catalog.schemas.push(name.clone())),
+            C::CreateSchema(name) => self.create_schema(name),
             C::DropSchema(name) => self.drop_schema(name),
             C::SetSecret(name, secret, replace) => self.set_secret(name, secret, *replace),
             C::DropSecret(name) => self.drop_secret(name),
-            C::CreateConnection(name, _) if catalog.connections.contains_key(name) => {
-                Err(duplicate("connection", name))
+            C::CreateConnection(name, connection) => self.create_connection(name, connection),
+            C::DropConnection(name) => self.drop_connection(name),
+            C::Configure { relation, options, definition } => {
+                self.set_connector_options(*relation, options, definition)
             }
-            C::CreateConnection(name, connection) => {
-                self.edit(|catalog| catalog.connections.insert(name.clone(), connection.clone()))
-            }
-            C::DropConnection(name) if !catalog.connections.contains_key(name) => {
-                Err(undefined("connection", name))
-            }
-            C::DropConnection(name) => self.edit(|catalog| catalog.connections.remove(name)),
-            C::Configure { relation, .. }
-                if catalog.relations.get(relation).is_none_or(|r| r.spec.is_none()) =>
-            {
-                Err(missing(*relation))
-            }
-            C::Configure { relation, options, definition } => self
-                .edit(|catalog| configure(catalog, *relation, options.clone(), definition.clone())),
             C::Relocate { schemas, moved, rewritten } => {
                 self.relocate(schemas, moved.as_deref(), rewritten)
             }
             C::Rename { relation, name, texts } => self.rename(*relation, name, texts),
-            C::SetParallelism { relation, .. }
-                if !catalog.jobs.contains_key(&JobId::from(*relation)) =>
-            {
-                Err(missing(*relation))
-            }
-            C::SetParallelism { relation, shards } => self.edit(|catalog| {
-                catalog
-                    .jobs
-                    .get_mut(&JobId::from(*relation))
-                    .map(|job| Arc::make_mut(job).parallelism = *shards)
-            }),
-            C::Comment { relation, .. } if !catalog.relations.contains_key(relation) => {
-                Err(missing(*relation))
-            }
-            C::Comment { relation, column, text: Some(text) } => self
-                .edit(|catalog| catalog.comments.insert((*relation, column.clone()), text.clone())),
-            C::Comment { relation, column, text: None } => {
-                self.edit(|catalog| catalog.comments.remove(&(*relation, column.clone())))
-            }
-            C::ConfirmSink(sink) => self.edit(|catalog| {
-                catalog
-                    .forks
-                    .iter_mut()
-                    .for_each(|fork| Arc::make_mut(fork).confirmed_sinks.extend([*sink]))
-            }),
-            C::SetIncomplete { source, is_incomplete: true } => self.edit(|catalog| {
-                catalog.incomplete.extend(catalog.relations.get(source).map(|r| r.id))
-            }),
-            C::SetIncomplete { source, is_incomplete: false } => {
-                self.edit(|catalog| catalog.incomplete.remove(source))
-            }
-            C::AddLabel { relation, labels } => {
-                crate::types::check_label(catalog, *relation, labels)?;
-                self.edit(|catalog| catalog.set_labels(*relation, labels))
-            }
+            C::SetParallelism { relation, shards } => self.set_parallelism(*relation, *shards),
+            C::Comment { relation, column, text } => self.set_comment(*relation, column, text),
+            C::ConfirmSink(sink) => self.confirm_sink(*sink),
+            C::SetIncomplete { source, is_incomplete: true } => self.mark_incomplete(*source),
+            C::SetIncomplete { source, .. } => self.edit(|c| c.incomplete.remove(source)),
+            C::AddLabel { relation, labels } => self.add_label(*relation, labels),
             C::SetRole { name, verifier, replace, options } => {
                 self.set_role(name, verifier.as_deref(), *replace, *options)
             }
@@ -153,42 +108,128 @@ impl MetaState {
             C::Notify(notifications) => Ok(self.notify(notifications)),
             C::Rewire { relation, graphs } => self.rewire(relation, graphs.as_ref()),
             C::SetBackfillRateLimit { relation, rows_per_second } => {
-                let replacements = catalog
-                    .pending_replacements()
-                    .filter(|(_, pending)| pending.old == *relation)
-                    .map(|(new, _)| new.id);
-                let jobs: Vec<ObjectId> = replacements.chain([*relation]).collect();
-                self.set_job_options(&jobs, |options| {
-                    options.backfill_rate_limit = *rows_per_second
-                })
+                self.set_backfill_rate_limit(*relation, *rows_per_second)
             }
             C::PauseSources { jobs, until_ms } => {
                 self.set_job_options(jobs, |options| options.sources_paused_until_ms = *until_ms)
             }
-            C::SetFailedJob(id, failed) => self.edit(|catalog| {
-                catalog.failed_jobs.insert(*id, failed.clone());
-                (catalog.failed_jobs.len() > KEPT_FAILURES).then(|| catalog.failed_jobs.pop_first())
-            }),
-            C::SetFaults(faults) => self.edit(|catalog| {
-                for (id, fault) in faults {
-                    catalog.faults.remove(id);
-                    catalog.faults.extend(
-                        fault
-                            .clone()
-                            .filter(|_| catalog.relations.contains_key(id))
-                            .map(|fault| (*id, fault)),
-                    );
-                }
-            }),
+            C::SetFailedJob(id, failed) => self.set_failed_job(*id, failed),
+            C::SetFaults(faults) => self.set_faults(faults),
             C::ExpirePredecessors(now_ms) => Ok(self.expire_predecessors(*now_ms)),
         }
     }
 
-    /// Applies a change that has passed its checks.
-    fn edit<T>(
+    fn create_schema(&mut self, name: &String) -> ChangeResult {
+        if self.catalog.schemas.contains(name) {
+            return Err(duplicate("schema", name));
+        }
+        self.edit(|catalog| catalog.schemas.push(name.clone()))
+    }
+
+    fn create_connection(&mut self, name: &str, connection: &ConnectionDef) -> ChangeResult {
+        if self.catalog.connections.contains_key(name) {
+            return Err(duplicate("connection", name));
+        }
+        self.edit(|catalog| catalog.connections.insert(name.to_owned(), connection.clone()))
+    }
+
+    fn drop_connection(&mut self, name: &str) -> ChangeResult {
+        if !self.catalog.connections.contains_key(name) {
+            return Err(undefined("connection", name));
+        }
+        self.edit(|catalog| catalog.connections.remove(name))
+    }
+
+    fn set_connector_options(
         &mut self,
-        change: impl FnOnce(&mut Catalog) -> T,
-    ) -> Result<ChangeOutcome, ChangeRejection> {
+        relation: ObjectId,
+        options: &BTreeMap<String, String>,
+        definition: &str,
+    ) -> ChangeResult {
+        if self.catalog.relations.get(&relation).is_none_or(|r| r.spec.is_none()) {
+            return Err(missing(relation));
+        }
+        self.edit(|catalog| configure(catalog, relation, options.clone(), definition.to_owned()))
+    }
+
+    fn set_parallelism(&mut self, relation: ObjectId, shards: u32) -> ChangeResult {
+        let job = JobId::from(relation);
+        if !self.catalog.jobs.contains_key(&job) {
+            return Err(missing(relation));
+        }
+        self.edit(|catalog| {
+            catalog.jobs.get_mut(&job).map(|job| Arc::make_mut(job).parallelism = shards)
+        })
+    }
+
+    fn set_comment(
+        &mut self,
+        relation: ObjectId,
+        column: &Option<String>,
+        text: &Option<String>,
+    ) -> ChangeResult {
+        if !self.catalog.relations.contains_key(&relation) {
+            return Err(missing(relation));
+        }
+        let key = (relation, column.clone());
+        self.edit(|catalog| match text {
+            Some(text) => catalog.comments.insert(key, text.clone()),
+            None => catalog.comments.remove(&key),
+        })
+    }
+
+    fn confirm_sink(&mut self, sink: ObjectId) -> ChangeResult {
+        self.edit(|catalog| {
+            catalog
+                .forks
+                .iter_mut()
+                .for_each(|fork| Arc::make_mut(fork).confirmed_sinks.extend([sink]))
+        })
+    }
+
+    fn mark_incomplete(&mut self, source: ObjectId) -> ChangeResult {
+        self.edit(|catalog| catalog.incomplete.extend(catalog.relations.get(&source).map(|r| r.id)))
+    }
+
+    fn add_label(&mut self, relation: ObjectId, labels: &[String]) -> ChangeResult {
+        crate::types::check_label(&self.catalog, relation, labels)?;
+        self.edit(|catalog| catalog.set_labels(relation, labels))
+    }
+
+    /// The limit also applies to a pending replacement of the relation.
+    fn set_backfill_rate_limit(&mut self, relation: ObjectId, limit: Option<u64>) -> ChangeResult {
+        let replacements = self
+            .catalog
+            .pending_replacements()
+            .filter(|(_, pending)| pending.old == relation)
+            .map(|(new, _)| new.id);
+        let jobs: Vec<ObjectId> = replacements.chain([relation]).collect();
+        self.set_job_options(&jobs, |options| options.backfill_rate_limit = limit)
+    }
+
+    fn set_failed_job(&mut self, id: ObjectId, failed: &Arc<FailedJob>) -> ChangeResult {
+        self.edit(|catalog| {
+            catalog.failed_jobs.insert(id, failed.clone());
+            (catalog.failed_jobs.len() > KEPT_FAILURES).then(|| catalog.failed_jobs.pop_first())
+        })
+    }
+
+    fn set_faults(&mut self, faults: &[(ObjectId, Option<RelationFault>)]) -> ChangeResult {
+        self.edit(|catalog| {
+            for (id, fault) in faults {
+                catalog.faults.remove(id);
+                catalog.faults.extend(
+                    fault
+                        .clone()
+                        .filter(|_| catalog.relations.contains_key(id))
+                        .map(|fault| (*id, fault)),
+                );
+            }
+        })
+    }
+
+    /// Applies a change that has passed its checks.
+    fn edit<T>(&mut self, change: impl FnOnce(&mut Catalog) -> T) -> ChangeResult {
         let catalog = self.change_catalog();
         change(catalog);
         catalog.remove_orphaned_acls();
@@ -199,7 +240,7 @@ impl MetaState {
         &mut self,
         jobs: &[ObjectId],
         change: impl Fn(&mut JobOptions),
-    ) -> Result<ChangeOutcome, ChangeRejection> {
+    ) -> ChangeResult {
         self.edit(|catalog| {
             catalog.jobs.update_where(
                 |job| jobs.contains(&job.id.into()),
@@ -208,7 +249,7 @@ impl MetaState {
         })
     }
 
-    fn drop_schema(&mut self, name: &String) -> Result<ChangeOutcome, ChangeRejection> {
+    fn drop_schema(&mut self, name: &String) -> ChangeResult {
         let catalog = &self.catalog;
         if !catalog.schemas.contains(name) {
             return Err(ChangeRejection::new(
@@ -235,12 +276,7 @@ impl MetaState {
         })
     }
 
-    fn set_secret(
-        &mut self,
-        name: &str,
-        secret: &SecretDef,
-        replace: bool,
-    ) -> Result<ChangeOutcome, ChangeRejection> {
+    fn set_secret(&mut self, name: &str, secret: &SecretDef, replace: bool) -> ChangeResult {
         let owner = match (self.catalog.secrets.get(name), replace) {
             (Some(_), false) => return Err(duplicate("secret", name)),
             (None, true) => return Err(undefined("secret", name)),
@@ -252,7 +288,7 @@ impl MetaState {
         })
     }
 
-    fn drop_secret(&mut self, name: &str) -> Result<ChangeOutcome, ChangeRejection> {
+    fn drop_secret(&mut self, name: &str) -> ChangeResult {
         let catalog = &self.catalog;
         if !catalog.secrets.contains_key(name) {
             return Err(undefined("secret", name));
@@ -289,7 +325,7 @@ impl MetaState {
         id: ObjectId,
         name: &str,
         texts: &[(ObjectId, Option<String>, String)],
-    ) -> Result<ChangeOutcome, ChangeRejection> {
+    ) -> ChangeResult {
         let known = self.catalog.relations.get(&id).ok_or_else(|| missing(id))?;
         if self.catalog.find_any(&known.schema_name, name).is_some() {
             return Err(ChangeRejection::new(
@@ -314,7 +350,7 @@ impl MetaState {
         [old, new]: &[String; 2],
         moved: Option<&[ObjectId]>,
         rewritten: &[Relation],
-    ) -> Result<ChangeOutcome, ChangeRejection> {
+    ) -> ChangeResult {
         let catalog = &self.catalog;
         let exists = |schema: &String| {
             catalog.schemas.contains(schema)
@@ -358,12 +394,7 @@ impl MetaState {
     }
 
     /// Plans refer to a sequence only by id, so the catalog version is unchanged.
-    fn set_sequence(
-        &mut self,
-        id: ObjectId,
-        from: &Sequence,
-        to: &Sequence,
-    ) -> Result<ChangeOutcome, ChangeRejection> {
+    fn set_sequence(&mut self, id: ObjectId, from: &Sequence, to: &Sequence) -> ChangeResult {
         let known = self.catalog.relations.get(&id).and_then(|r| r.sequence.as_ref());
         let Some(known) = known else {
             return Err(ChangeRejection::new(
@@ -393,156 +424,6 @@ impl MetaState {
                 .as_ref()
                 .zip(seen.spec.as_ref())
                 .is_some_and(|(known, seen)| known.options != seen.options)
-    }
-
-    /// Changes a table's columns. Relations with ids from `next_object` on are planned against the
-    /// new columns.
-    fn alter_table(
-        &mut self,
-        new: &Relation,
-        graph: Option<&FragmentGraph>,
-        from: &[ColumnDef],
-    ) -> Result<ChangeOutcome, ChangeRejection> {
-        let changed = || {
-            ChangeRejection::new(
-                RejectionCode::Changed,
-                format!("table \"{}\" was altered concurrently", new.name),
-            )
-        };
-        let known = self
-            .catalog
-            .relations
-            .get(&new.id)
-            .filter(|r| r.has_columns(from) && !self.has_other_options(r, new))
-            .ok_or_else(changed)?;
-        // A transaction may reserve columns in a table that it has staged.
-        let only_reserves = graph.is_some()
-            && new.has_columns(from)
-            && self.catalog.codec >= eddyline_protocol::codec::INCREMENTAL_COMMITS;
-        if !self.catalog.staged.contains_key(&new.id) {
-            self.check_references(new)?;
-        } else if !only_reserves {
-            return Err(changed());
-        }
-        // The transaction may have prepared storage for this change and later ones: keep that
-        // storage and its plan.
-        let mut columns = new.columns.clone();
-        for ((column, stored), _) in columns
-            .iter_mut()
-            .zip(&known.columns)
-            .zip(from)
-            .filter(|((_, stored), seen)| stored.nullable && !seen.nullable)
-        {
-            (column.nullable, column.required) = (stored.nullable, column.is_required());
-        }
-        columns.extend(known.columns.iter().skip(columns.len()).cloned());
-        if known
-            .columns
-            .iter()
-            .zip(&columns)
-            .any(|(stored, column)| stored.data_type != column.data_type)
-        {
-            return Err(changed());
-        }
-        let graph = graph.filter(|_| columns == new.columns);
-        // A source has no job.
-        let job = self.catalog.jobs.get(&new.id.into()).cloned();
-        let graph = match graph {
-            Some(graph) => {
-                let (mut graph, job) = (graph.clone(), job.ok_or_else(changed)?);
-                // A connector's rows get their reserved and generated columns from a projection,
-                // which the old plan may lack.
-                let may_project = self.catalog.codec >= FUNCTION_REVISIONS
-                    && new.spec.is_some()
-                    && known
-                        .columns
-                        .iter()
-                        .chain(&new.columns)
-                        .any(|column| column.is_reserved() || column.generated.is_some());
-                let output_of = |upstream| self.catalog.output_of(upstream);
-                let fits = if may_project {
-                    graph.adopt_ids(job.id, &job.graph, output_of)
-                } else {
-                    graph.take_over(job.id, &job.graph, output_of)
-                };
-                if !fits {
-                    let mut rejection = ChangeRejection::new(
-                        RejectionCode::NotReady,
-                        format!("table \"{}\" cannot be altered", new.name),
-                    );
-                    rejection.detail = Some(
-                        "Its plan was created by an older release and has a different structure."
-                            .into(),
-                    );
-                    rejection.hint = Some(
-                        "Create another table with these columns, and INSERT INTO .. SELECT."
-                            .into(),
-                    );
-                    return Err(rejection);
-                }
-                Some(Arc::new(graph))
-            }
-            None => None,
-        };
-        let now = ObjectId(self.next_object);
-        let mut altered = Relation {
-            name: known.name.clone(),
-            schema_name: known.schema_name.clone(),
-            table: known.table,
-            columns,
-            ..new.clone()
-        };
-        for (until, _) in altered
-            .columns
-            .iter_mut()
-            .flat_map(|c| &mut c.history)
-            .filter(|(until, _)| until.0 == 0)
-        {
-            *until = now;
-        }
-        let renamed: Vec<(String, Option<String>)> = from
-            .iter()
-            .zip(&altered.columns)
-            .filter(|(old, new)| old.name != new.name)
-            .map(|(old, new)| (old.name.clone(), Some(new.name.clone()).filter(|_| !new.hidden)))
-            .collect();
-        let known = known.clone();
-        let catalog = self.change_catalog();
-        let is_stale = |part: &str| {
-            known.has_commented(part)
-                && !altered.has_commented(part)
-                && renamed.iter().all(|(old, _)| old != part)
-        };
-        catalog
-            .comments
-            .retain(|(of, part), _| *of != new.id || !part.as_deref().is_some_and(is_stale));
-        for (old, new_name) in renamed {
-            if let Some(comment) = catalog.comments.remove(&(new.id, Some(old.clone())))
-                && let Some(name) = &new_name
-            {
-                catalog.comments.insert((new.id, Some(name.clone())), comment);
-            }
-            catalog.relations.retain(|id, r| {
-                let mut owner = r.sequence.as_ref().and_then(|s| s.owner.clone());
-                let Some((table, column)) = owner.as_mut().filter(|(table, column)| {
-                    *table == new.id && *column == old && !catalog.staged.contains_key(id)
-                }) else {
-                    return true;
-                };
-                let Some(name) = &new_name else { return false };
-                (*table, *column) = (new.id, name.clone());
-                if let Some(sequence) = &mut Arc::make_mut(r).sequence {
-                    sequence.owner = owner;
-                }
-                true
-            });
-        }
-        catalog.relations.insert(new.id, Arc::new(altered));
-        catalog.propagate_watermark(new.id);
-        if let (Some(graph), Some(job)) = (graph, catalog.jobs.get_mut(&new.id.into())) {
-            Arc::make_mut(job).graph = graph;
-        }
-        Ok(ChangeOutcome::Done)
     }
 }
 
