@@ -235,6 +235,18 @@ impl OwnFindings {
                 .map_or(0, |epoch| epoch.millis())
                 .max(catalog.relations.get(&job.into()).map_or(now, |relation| relation.created_ms))
         };
+        self.add_faults(catalog, system, &durable_ms, now);
+        self.add_domains(catalog, frontiers, system, &durable_ms, now);
+    }
+
+    /// What the catalog records about each job, and the loss of meta.
+    fn add_faults(
+        &mut self,
+        catalog: &Catalog,
+        system: &dyn SystemState,
+        durable_ms: &dyn Fn(JobId) -> u64,
+        now: u64,
+    ) {
         // Such a table goes on committing, so only an earlier report knows when its fault began.
         let incomplete_since = |id: ObjectId| {
             let report = system.monitor()?.report();
@@ -277,6 +289,17 @@ impl OwnFindings {
                 },
             );
         }
+    }
+
+    /// The jobs whose barrier domain is behind, stalled or recovering.
+    fn add_domains(
+        &mut self,
+        catalog: &Catalog,
+        frontiers: &Frontiers,
+        system: &dyn SystemState,
+        durable_ms: &dyn Fn(JobId) -> u64,
+        now: u64,
+    ) {
         let shards = LazyCell::new(|| system.shards());
         let uncommitted = LazyCell::new(|| oldest_uncommitted(system.barriers()));
         for domain in system.domains() {

@@ -113,63 +113,8 @@ fn is_called_by(function: &Relation, table: &Relation) -> bool {
 /// `pg_depend`, from which `pg_dump` takes the order of its statements.
 pub(super) fn dependencies(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     let schemas = namespaces(catalog);
-    let own = system_relations()
-        .filter(|(_, schema, _)| *schema == OWN_SCHEMA)
-        .map(|(oid, ..)| (CLASS, oid));
-    let own = own
-        .chain([(NAMESPACE, namespace_oid(&schemas, OWN_SCHEMA))])
-        .map(|(class, object)| (class, object, OWN_EXTENSION));
-    for (class, object, extension) in own.chain(
-        super::types::VECTOR_TYPES
-            .into_iter()
-            .flat_map(super::types::oids)
-            .map(|oid| (TYPE, oid, VECTOR_EXTENSION)),
-    ) {
-        rows.push(&[
-            ("classid", int(class)),
-            ("objid", int(object)),
-            ("refclassid", int(EXTENSION)),
-            ("refobjid", int(extension)),
-            ("deptype", text("e")),
-        ])?;
-    }
-    let mut needs = |class: ScalarValue, object: i32, on: &Relation| {
-        rows.push(&[
-            ("classid", class),
-            ("objid", int(object)),
-            ("refclassid", class_of(on)),
-            ("refobjid", int(oid(on))),
-            ("deptype", text("n")),
-        ])
-    };
-    let functions: Vec<_> =
-        catalog.relations.values().filter(|relation| relation.function.is_some()).collect();
-    for relation in catalog.relations.values() {
-        let is_own = matches!(relation.kind, RelationKind::Function | RelationKind::Type);
-        let types = relation.columns.iter().flat_map(|column| column.user_types());
-        for on in relation
-            .depends_on
-            .iter()
-            .copied()
-            .chain(types)
-            .filter(|_| is_own)
-            .filter_map(|id| catalog.relations.get(&id))
-        {
-            needs(class_of(relation), oid(relation), on)?;
-        }
-        for function in functions.iter().filter(|function| is_called_by(function, relation)) {
-            needs(int(CLASS), oid(relation), function)?;
-        }
-        for (number, (_, column)) in shown(relation).enumerate() {
-            let default = default_of(column);
-            let names = default.iter().flat_map(|default| default.split("nextval('").skip(1));
-            for sequence in names.filter_map(|rest| {
-                catalog.named(rest.split('\'').next()?, std::slice::from_ref(&relation.schema_name))
-            }) {
-                needs(int(DEFAULT), default_oid(relation, number), sequence)?;
-            }
-        }
-    }
+    extension_members(&schemas, rows)?;
+    definition_dependencies(catalog, rows)?;
     for relation in visible(catalog) {
         if let Some((table, column)) = relation.sequence.as_ref().and_then(|s| s.owner.as_ref())
             && let Some(table) = catalog.relations.get(table)
@@ -207,6 +152,72 @@ pub(super) fn dependencies(catalog: &Catalog, rows: &mut SystemRows) -> Result<(
                 ("refobjid", int(oid(on))),
                 ("deptype", text(kind)),
             ])?;
+        }
+    }
+    Ok(())
+}
+
+fn extension_members(schemas: &[(i32, String)], rows: &mut SystemRows) -> Result<()> {
+    let own = system_relations()
+        .filter(|(_, schema, _)| *schema == OWN_SCHEMA)
+        .map(|(oid, ..)| (CLASS, oid));
+    let own = own
+        .chain([(NAMESPACE, namespace_oid(schemas, OWN_SCHEMA))])
+        .map(|(class, object)| (class, object, OWN_EXTENSION));
+    for (class, object, extension) in own.chain(
+        super::types::VECTOR_TYPES
+            .into_iter()
+            .flat_map(super::types::oids)
+            .map(|oid| (TYPE, oid, VECTOR_EXTENSION)),
+    ) {
+        rows.push(&[
+            ("classid", int(class)),
+            ("objid", int(object)),
+            ("refclassid", int(EXTENSION)),
+            ("refobjid", int(extension)),
+            ("deptype", text("e")),
+        ])?;
+    }
+    Ok(())
+}
+
+/// The types, functions and sequences that definitions and defaults name.
+fn definition_dependencies(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
+    let mut needs = |class: ScalarValue, object: i32, on: &Relation| {
+        rows.push(&[
+            ("classid", class),
+            ("objid", int(object)),
+            ("refclassid", class_of(on)),
+            ("refobjid", int(oid(on))),
+            ("deptype", text("n")),
+        ])
+    };
+    let functions: Vec<_> =
+        catalog.relations.values().filter(|relation| relation.function.is_some()).collect();
+    for relation in catalog.relations.values() {
+        let is_own = matches!(relation.kind, RelationKind::Function | RelationKind::Type);
+        let types = relation.columns.iter().flat_map(|column| column.user_types());
+        for on in relation
+            .depends_on
+            .iter()
+            .copied()
+            .chain(types)
+            .filter(|_| is_own)
+            .filter_map(|id| catalog.relations.get(&id))
+        {
+            needs(class_of(relation), oid(relation), on)?;
+        }
+        for function in functions.iter().filter(|function| is_called_by(function, relation)) {
+            needs(int(CLASS), oid(relation), function)?;
+        }
+        for (number, (_, column)) in shown(relation).enumerate() {
+            let default = default_of(column);
+            let names = default.iter().flat_map(|default| default.split("nextval('").skip(1));
+            for sequence in names.filter_map(|rest| {
+                catalog.named(rest.split('\'').next()?, std::slice::from_ref(&relation.schema_name))
+            }) {
+                needs(int(DEFAULT), default_oid(relation, number), sequence)?;
+            }
         }
     }
     Ok(())

@@ -25,6 +25,8 @@ pub mod subscribe;
 mod vectors;
 
 use crate::ddl;
+use crate::ddl::create::with_inferred_columns;
+use crate::ddl::database::drop_database;
 use crate::outcome::{CommandTag, Notice, StatementOutcome};
 use crate::prepared::{BindEnvironment, PreparedStatement};
 use crate::session::Session;
@@ -32,6 +34,7 @@ use crate::write::plan_validity::PlanDependencies;
 use crate::write::retry::{RetryReason, Retryable, StatementStart, with_retries};
 use crate::write::{commit, compound, statement};
 use arrow::array::ArrayRef;
+use eddyline_expr::errors::from_datafusion;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_serving::CancelToken;
 use eddyline_sql::statement::{BoundStatement, DdlStep, TransactionStatement};
@@ -198,114 +201,112 @@ pub(crate) fn dispatch<'a>(
     parameters: &'a [ArrayRef],
     cancel: &'a CancelToken,
 ) -> BoxFuture<'a, Result<StatementOutcome>> {
-    Box::pin(async move {
-        match bound {
-            BoundStatement::Query(select) => {
-                query::select(session, select, parameters, cancel).await
-            }
-            BoundStatement::Compound(statement) => {
-                Box::pin(compound::run(session, statement, parameters, cancel)).await
-            }
-            BoundStatement::Dml(dml) => statement::run(session, dml, parameters, cancel).await,
-            BoundStatement::CreateRelation(create) => {
-                Box::pin(ddl::create_one(session, create, cancel)).await
-            }
-            BoundStatement::Ddl(statement) => {
-                Box::pin(ddl::run(session, statement, parameters, cancel)).await
-            }
-            BoundStatement::DropDatabase { name, is_forced } => {
-                ddl::database::drop_database(session, name, *is_forced, cancel).await
-            }
-            BoundStatement::FindColumns { spec, create } => {
-                ddl::create::with_inferred_columns(session, spec, create, cancel).await
-            }
-            BoundStatement::RefreshSchema(relation) => {
-                ddl::create::refresh_schema(session, relation, cancel).await
-            }
-            BoundStatement::Cdc(statement) => Box::pin(cdc::run(session, statement, cancel)).await,
-            BoundStatement::SetRole(role) => roles::set(session, role, cancel).await,
-            BoundStatement::CreateToken(token) => {
-                crate::tokens::create(session, token, cancel).await
-            }
-            BoundStatement::Replay { errors, spec, into } => {
-                copy::replay(session, errors, spec, into, cancel).await
-            }
-            BoundStatement::SetSecret { name, value, replace, if_not_exists } => {
-                ddl::set_secret(session, name, value, *replace, *if_not_exists, cancel).await
-            }
-            BoundStatement::CopyIn(copy) => copy::start_in(session, copy),
-            BoundStatement::InsertRows { into, rows } => {
-                copy::insert_rows(session, into, rows, cancel).await
-            }
-            BoundStatement::CopyOut { query, file: Some(path), .. } => {
-                copy::to_file(session, query, path, cancel).await
-            }
-            BoundStatement::CopyOut { query, options, file: None } => {
-                copy::out(session, query, options, cancel).await
-            }
-            BoundStatement::Explain { lines, json } => settings::explain(lines, *json),
-            BoundStatement::ExplainExecute { name, json } => {
-                let statement = named_statements::explained(session, name, *json)?;
-                let bound = BindEnvironment::of(session).bind(&statement)?;
-                dispatch(session, &bound, &[], cancel).await
-            }
-            BoundStatement::Analyze { query, lookup } => {
-                query::analyze(session, query, lookup.as_deref(), cancel).await
-            }
-            BoundStatement::SetVariable { name, value, local: false }
-                if settings::opts_out_of_transactions(session, name) =>
-            {
-                let done = settings::set(session, name, value.as_deref(), false)?;
-                Box::pin(commit::end_block(session, cancel)).await?;
-                Ok(done.with_notices([Notice::notice(
-                    "the transaction block has ended: each statement commits by itself, as in \
-                     RisingWave",
-                )]))
-            }
-            BoundStatement::SetVariable { name, value, local } => {
-                settings::set(session, name, value.as_deref(), *local)
-            }
-            BoundStatement::ShowVariable { name } => settings::show(session, name),
-            BoundStatement::ResetVariable { name } => settings::reset(session, name.as_deref()),
-            BoundStatement::Admin(command) => Box::pin(admin::run(session, command, cancel)).await,
-            BoundStatement::Transaction(statement) => {
-                control::run(session, statement, cancel).await
-            }
-            BoundStatement::Prepare { name, types, statement } => {
-                named_statements::prepare(session, name, types, statement, cancel).await
-            }
-            BoundStatement::Execute { name, values } => {
-                let arrays = values
-                    .iter()
-                    .map(|v| v.to_array().map_err(eddyline_expr::errors::from_datafusion))
-                    .collect::<Result<Vec<_>>>()?;
-                named_statements::execute(session, name, arrays, cancel).await
-            }
-            BoundStatement::Deallocate { name } => {
-                named_statements::deallocate(session, name.as_deref())
-            }
-            BoundStatement::Declare { name, query, options } => {
-                cursor::declare(session, name, query, parameters, *options, cancel).await
-            }
-            BoundStatement::Fetch { name, motion, wait, .. }
-                if session.feeds.contains_key(name) =>
-            {
-                subscribe::fetch(session, name, *motion, *wait, cancel).await
-            }
-            BoundStatement::Fetch { name, motion, only_moves, .. } => {
-                cursor::fetch(session, name, *motion, *only_moves, cancel).await
-            }
-            BoundStatement::Subscribe(feed) => subscribe::follow(session, feed, cancel).await,
-            BoundStatement::Close { name } => {
-                subscribe::close(session, name.as_deref()).await?;
-                cursor::close(session, name.as_deref())
-            }
-            BoundStatement::Discard(what) => settings::discard(session, *what, cancel).await,
-            BoundStatement::Nothing { tag } => {
-                Ok(StatementOutcome::done(CommandTag::Plain((*tag).to_owned())))
-            }
+    Box::pin(run_bound(session, bound, parameters, cancel))
+}
+
+async fn run_bound(
+    session: &mut Session,
+    bound: &BoundStatement,
+    parameters: &[ArrayRef],
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
+    use BoundStatement as S;
+    match bound {
+        S::Query(select) => query::select(session, select, parameters, cancel).await,
+        S::Compound(parts) => Box::pin(compound::run(session, parts, parameters, cancel)).await,
+        S::Dml(dml) => statement::run(session, dml, parameters, cancel).await,
+        S::CreateRelation(create) => Box::pin(ddl::create_one(session, create, cancel)).await,
+        S::Ddl(statement) => Box::pin(ddl::run(session, statement, parameters, cancel)).await,
+        S::DropDatabase { name, is_forced } => {
+            drop_database(session, name, *is_forced, cancel).await
         }
-    })
+        S::FindColumns { spec, create } => {
+            with_inferred_columns(session, spec, create, cancel).await
+        }
+        S::RefreshSchema(relation) => ddl::create::refresh_schema(session, relation, cancel).await,
+        S::Cdc(statement) => Box::pin(cdc::run(session, statement, cancel)).await,
+        S::SetRole(role) => roles::set(session, role, cancel).await,
+        S::CreateToken(token) => crate::tokens::create(session, token, cancel).await,
+        S::Replay { errors, spec, into } => copy::replay(session, errors, spec, into, cancel).await,
+        S::SetSecret { name, value, replace, if_not_exists } => {
+            ddl::set_secret(session, name, value, *replace, *if_not_exists, cancel).await
+        }
+        S::CopyIn(copy) => copy::start_in(session, copy),
+        S::InsertRows { into, rows } => copy::insert_rows(session, into, rows, cancel).await,
+        S::CopyOut { query, file: Some(path), .. } => {
+            copy::to_file(session, query, path, cancel).await
+        }
+        S::CopyOut { query, options, .. } => copy::out(session, query, options, cancel).await,
+        S::Explain { lines, json } => settings::explain(lines, *json),
+        S::ExplainExecute { name, json } => explain_execute(session, name, *json, cancel).await,
+        S::Analyze { query, lookup } => {
+            query::analyze(session, query, lookup.as_deref(), cancel).await
+        }
+        S::SetVariable { name, value, local } => {
+            set_variable(session, name, value.as_deref(), *local, cancel).await
+        }
+        S::ShowVariable { name } => settings::show(session, name),
+        S::ResetVariable { name } => settings::reset(session, name.as_deref()),
+        S::Admin(command) => Box::pin(admin::run(session, command, cancel)).await,
+        S::Transaction(statement) => control::run(session, statement, cancel).await,
+        S::Prepare { name, types, statement } => {
+            named_statements::prepare(session, name, types, statement, cancel).await
+        }
+        S::Execute { name, values } => {
+            let arrays = values.iter().map(|v| v.to_array().map_err(from_datafusion));
+            named_statements::execute(session, name, arrays.collect::<Result<_>>()?, cancel).await
+        }
+        S::Deallocate { name } => named_statements::deallocate(session, name.as_deref()),
+        S::Declare { name, query, options } => {
+            cursor::declare(session, name, query, parameters, *options, cancel).await
+        }
+        S::Fetch { name, motion, wait, .. } if session.feeds.contains_key(name) => {
+            subscribe::fetch(session, name, *motion, *wait, cancel).await
+        }
+        S::Fetch { name, motion, only_moves, .. } => {
+            cursor::fetch(session, name, *motion, *only_moves, cancel).await
+        }
+        S::Subscribe(feed) => subscribe::follow(session, feed, cancel).await,
+        S::Close { name } => close_cursors(session, name.as_deref()).await,
+        S::Discard(what) => settings::discard(session, *what, cancel).await,
+        S::Nothing { tag } => Ok(StatementOutcome::done(CommandTag::Plain((*tag).to_owned()))),
+    }
+}
+
+async fn explain_execute(
+    session: &mut Session,
+    name: &str,
+    json: bool,
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
+    let statement = named_statements::explained(session, name, json)?;
+    let bound = BindEnvironment::of(session).bind(&statement)?;
+    dispatch(session, &bound, &[], cancel).await
+}
+
+/// A setting after which each statement commits by itself also ends the open block.
+async fn set_variable(
+    session: &mut Session,
+    name: &str,
+    value: Option<&str>,
+    is_local: bool,
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
+    let ends_block = !is_local && settings::opts_out_of_transactions(session, name);
+    let done = settings::set(session, name, value, is_local)?;
+    if !ends_block {
+        return Ok(done);
+    }
+    Box::pin(commit::end_block(session, cancel)).await?;
+    Ok(done.with_notices([Notice::notice(
+        "the transaction block has ended: each statement commits by itself, as in \
+                     RisingWave",
+    )]))
+}
+
+async fn close_cursors(session: &mut Session, name: Option<&str>) -> Result<StatementOutcome> {
+    subscribe::close(session, name).await?;
+    cursor::close(session, name)
 }
 
 /// Runs a statement that was completed with columns which only a connector knows.

@@ -12,7 +12,7 @@ use crate::run::query;
 use crate::session::Session;
 use arrow::array::{Array, RecordBatch, UInt32Array};
 use arrow::compute::{concat_batches, take_record_batch};
-use eddyline_protocol::constraint::{Deferral, ReferentialAction};
+use eddyline_protocol::constraint::{Deferral, ForeignKey, ReferentialAction};
 use eddyline_protocol::control::DmlChanges;
 use eddyline_protocol::{Catalog, ColumnDef, Relation};
 use eddyline_serving::reader::RelationReader;
@@ -401,15 +401,8 @@ impl<'a> ConstraintEnforcer<'a> {
             )?;
             locks::new_references(session, held, &reference.parent_spec, &values, self.cancel)
                 .await?;
-            locks::values(
-                session,
-                held,
-                &reference.parent_spec,
-                &[&removed, &values],
-                false,
-                self.cancel,
-            )
-            .await?;
+            let spec = &reference.parent_spec;
+            locks::values(session, held, spec, &[&removed, &values], false, self.cancel).await?;
             self.checks.push(ConstraintCheck::new(
                 &key.name,
                 key.deferral,
@@ -417,47 +410,59 @@ impl<'a> ConstraintEnforcer<'a> {
                 values,
             ));
         }
-        for (child, key) in catalog.referencing(table.id).filter(|_| rows.old.num_rows() > 0) {
-            let reference = Arc::new(ResolvedForeignKey::new(&point, child, key)?);
-            let (old, new) = (
-                reference.parent_spec.values(&rows.old)?,
-                reference.parent_spec.values(&rows.new)?,
-            );
-            let values = rows.changed(&old, &new)?.0;
-            locks::values(session, held, &reference.parent_spec, &[&values], true, self.cancel)
-                .await?;
-            // A statement that deletes rows of a table updates none in the same step.
-            let (kind, successors) = if rows.updated == 0 {
-                (key.on_delete, None)
-            } else {
-                (key.on_update, Some((old, new)))
-            };
-            if kind == ReferentialAction::Restrict && successors.is_none() && self.held.is_some() {
-                // A later part may delete the referencing rows.
-                self.checks.push(ConstraintCheck::new(
-                    &key.name,
-                    Deferral::NotDeferrable,
-                    ConstraintCheckKind::Referenced(reference),
-                    values,
-                ));
-                continue;
+        if rows.old.num_rows() > 0 {
+            for (child, key) in catalog.referencing(table.id) {
+                let reference = Arc::new(ResolvedForeignKey::new(&point, child, key)?);
+                self.prepare_referenced(session, reference, key, &rows, held).await?;
             }
-            if kind != ReferentialAction::NoAction && !values.bytes.is_empty() {
-                self.push_action(ForeignKeyAction {
-                    reference: reference.clone(),
-                    kind,
-                    values: values.clone(),
-                    successors,
-                })?;
-            }
-            if matches!(kind, ReferentialAction::NoAction | ReferentialAction::SetDefault) {
-                self.checks.push(ConstraintCheck::new(
-                    &key.name,
-                    key.deferral,
-                    ConstraintCheckKind::Referenced(reference),
-                    values,
-                ));
-            }
+        }
+        Ok(())
+    }
+
+    /// The same for the values that a foreign key may refer to, and that the changes remove.
+    async fn prepare_referenced(
+        &mut self,
+        session: &Session,
+        reference: Arc<ResolvedForeignKey>,
+        key: &ForeignKey,
+        rows: &RowImages,
+        held: &mut eddyline_serving::LockGuard,
+    ) -> Result<()> {
+        let old = reference.parent_spec.values(&rows.old)?;
+        let new = reference.parent_spec.values(&rows.new)?;
+        let values = rows.changed(&old, &new)?.0;
+        locks::values(session, held, &reference.parent_spec, &[&values], true, self.cancel).await?;
+        // A statement that deletes rows of a table updates none in the same step.
+        let (kind, successors) = if rows.updated == 0 {
+            (key.on_delete, None)
+        } else {
+            (key.on_update, Some((old, new)))
+        };
+        if kind == ReferentialAction::Restrict && successors.is_none() && self.held.is_some() {
+            // A later part may delete the referencing rows.
+            self.checks.push(ConstraintCheck::new(
+                &key.name,
+                Deferral::NotDeferrable,
+                ConstraintCheckKind::Referenced(reference),
+                values,
+            ));
+            return Ok(());
+        }
+        if kind != ReferentialAction::NoAction && !values.bytes.is_empty() {
+            self.push_action(ForeignKeyAction {
+                reference: reference.clone(),
+                kind,
+                values: values.clone(),
+                successors,
+            })?;
+        }
+        if matches!(kind, ReferentialAction::NoAction | ReferentialAction::SetDefault) {
+            self.checks.push(ConstraintCheck::new(
+                &key.name,
+                key.deferral,
+                ConstraintCheckKind::Referenced(reference),
+                values,
+            ));
         }
         Ok(())
     }

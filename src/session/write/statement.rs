@@ -1,6 +1,7 @@
 //! INSERT, UPDATE and DELETE: computes rows, locks them, rechecks them, then writes them or buffers
 //! them for COMMIT.
 
+use self::ReadValidity::{Stale, Valid};
 use super::bulk::{self, BulkOutcome, BulkWrite, WriteChecks};
 use super::request::{CommitLevel, CommitRequest};
 use super::{commit, constraints, isolation, locks};
@@ -73,117 +74,49 @@ async fn run_once(
 ) -> Result<StatementOutcome> {
     let mut reads = dml.reads.clone();
     reads.extend((!reads.contains(&dml.relation)).then_some(dml.relation));
-    let (serving, numbers, mut held) =
-        (session.frontend.serving().clone(), session.numbers.clone(), locks::none(session));
+    let serving = session.frontend.serving().clone();
+    let numbers = session.numbers.clone();
+    let mut locks = StatementLocks::new(session, dml.kind, cancel);
     locks::depend_on(session, &reads);
-    let mut has_table_lock = false;
     for attempt in 0..ATTEMPTS {
-        // A change is computed from the newest rows, whatever the session's freshness is.
-        let point = match dml.kind {
-            _ if !dml.locking.is_empty() => {
-                Box::pin(locks::selected_rows(
-                    session,
-                    &dml.locking,
-                    &reads,
-                    parameters,
-                    &mut held,
-                    cancel,
-                ))
-                .await?
-            }
-            DmlKind::Insert => query::pin(session, &reads, cancel).await?,
-            DmlKind::Update | DmlKind::Delete => query::pin_newest(session, &reads, cancel).await?,
-        };
+        let point = read_point(session, dml, &reads, parameters, &mut locks.held, cancel).await?;
         let (relation, desc) = point.relation(dml.relation)?;
         let mut request = request(dml, &numbers, parameters, cancel);
         if let Some(short) = &dml.short {
-            request.short = Some((
-                short.read.as_ref().map(|lookup| query::read_of(lookup, parameters)).transpose()?,
-                &*short.exprs,
-            ));
+            let read = short.read.as_ref().map(|lookup| query::read_of(lookup, parameters));
+            request.short = Some((read.transpose()?, &*short.exprs));
         }
-        let parts = cancel
-            .race(serving.statement_rows(&point, &request, bulk::part_bytes(session)))
-            .await?;
+        let parts = serving.statement_rows(&point, &request, bulk::part_bytes(session));
+        let parts = cancel.race(parts).await?;
         if parts.has_more() {
-            if dml.kind != DmlKind::Insert
-                && !isolation::has_snapshot(session)
-                && !std::mem::replace(&mut has_table_lock, true)
-            {
-                let waited = locks::rows(session, &mut held, relation.id, None, cancel).await?;
-                if waited || !is_current(session, &point, relation.id, None, cancel).await? {
-                    continue;
-                }
+            if locks.lock_table(session, &point, relation.id).await? == Stale {
+                continue;
             }
             let warnings = query::stale_warnings(&point, &reads);
             drop(point);
-            return Ok(Box::pin(run_in_parts(session, &relation, dml, &request, parts, held))
-                .await?
-                .with_notices(warnings));
+            let run = run_in_parts(session, &relation, dml, &request, parts, locks.held);
+            return Ok(Box::pin(run).await?.with_notices(warnings));
         }
         let rows = parts.rows;
-        let done = if dml.kind == DmlKind::Insert
-            && (dml.conflict.is_some() || !session.overwrites(&relation))
-        {
+        let may_conflict = dml.kind == DmlKind::Insert
+            && (dml.conflict.is_some() || !session.overwrites(&relation));
+        let done = if may_conflict {
             let arbiters = arbiters(point.catalog(), &relation, dml.conflict.as_ref())?;
-            let (on_conflict, returning) =
-                (on_conflict(dml.conflict.as_ref(), &arbiters), request.returning);
             let insertion = InsertRequest {
-                on_conflict,
+                on_conflict: on_conflict(dml.conflict.as_ref(), &arbiters),
                 parameters,
-                returning,
+                returning: request.returning,
                 ..insertion(session, &relation, &rows, cancel)
             };
-            Box::pin(resolve(session, &relation, insertion, &mut held)).await?
+            Box::pin(resolve(session, &relation, insertion, &mut locks.held)).await?
         } else {
             let done = cancel.race(compute(&point, &request, rows)).await?;
             let keys = touched(&relation, &desc, &done.changes)?;
-            let needs_locks = !done.changes.is_empty() || session.transaction.is_open();
-            let waited = needs_locks
-                && lock_written(
-                    session,
-                    &mut held,
-                    &relation,
-                    &done.changes,
-                    keys.as_ref(),
-                    cancel,
-                )
-                .await?;
-            // Rows computed under a table lock need no recheck. Snapshot transactions are checked
-            // when their rows are buffered.
-            let is_true =
-                dml.kind == DmlKind::Insert || isolation::has_snapshot(session) || has_table_lock;
-            has_table_lock |= keys.is_none();
-            if !is_true
-                && (waited
-                    || !is_current(session, &point, relation.id, keys.as_ref(), cancel).await?)
-            {
+            let changes = &done.changes;
+            if locks.lock_rows(session, &point, &relation, changes, keys.as_ref()).await? == Stale {
                 continue;
             }
-            if let Some(names) = locks::of_removal(&point, relation.id, &done.changes)?
-                && !session.transaction.created.contains(&relation.id)
-                && !cancel.race(held.try_lock(relation.id, LockTarget::Exclusive(&names))).await?
-            {
-                // The holder may go on to update the rows, so they are not locked during the wait.
-                (held, has_table_lock) = (locks::none(session), false);
-                if attempt < locks::SINGLE_WAITS {
-                    Box::pin(locks::take_contended(
-                        session,
-                        relation.id,
-                        LockTarget::Exclusive(&names),
-                        cancel,
-                    ))
-                    .await?;
-                } else {
-                    Box::pin(locks::take(
-                        session,
-                        &mut held,
-                        relation.id,
-                        LockTarget::Exclusive(&names),
-                        cancel,
-                    ))
-                    .await?;
-                }
+            if locks.lock_removal(session, &point, relation.id, changes, attempt).await? == Stale {
                 continue;
             }
             done
@@ -191,20 +124,134 @@ async fn run_once(
         let warnings = query::stale_warnings(&point, &reads);
         // It shares the transaction's changes, which would have to be copied.
         drop(point);
-        let (epoch, tag) = (
-            write(session, &relation, done.changes, held, cancel).await?,
-            CommandTag::Affected(dml.kind.command(), done.affected),
-        );
-        return Ok(done
-            .returning
-            .map_or_else(
-                || StatementOutcome::done(tag.clone()),
-                |rows| StatementOutcome::batch(tag.clone(), rows),
-            )
-            .at(epoch)
-            .with_notices(warnings));
+        let epoch = write(session, &relation, done.changes, locks.held, cancel).await?;
+        let tag = CommandTag::Affected(dml.kind.command(), done.affected);
+        let outcome = match done.returning {
+            Some(rows) => StatementOutcome::batch(tag, rows),
+            None => StatementOutcome::done(tag),
+        };
+        return Ok(outcome.at(epoch).with_notices(warnings));
     }
     Err(isolation::concurrent_update())
+}
+
+/// A change is computed from the newest rows, whatever the session's freshness is.
+async fn read_point(
+    session: &mut Session,
+    dml: &DmlStatement,
+    reads: &[ObjectId],
+    parameters: &[ArrayRef],
+    held: &mut LockGuard,
+    cancel: &CancelToken,
+) -> Result<ReadPoint> {
+    if !dml.locking.is_empty() {
+        let locked = locks::selected_rows(session, &dml.locking, reads, parameters, held, cancel);
+        return Box::pin(locked).await;
+    }
+    match dml.kind {
+        DmlKind::Insert => query::pin(session, reads, cancel).await,
+        DmlKind::Update | DmlKind::Delete => query::pin_newest(session, reads, cancel).await,
+    }
+}
+
+/// Whether the rows that an attempt has read still hold once it has its locks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ReadValidity {
+    Valid,
+    /// The statement must read again.
+    Stale,
+}
+
+/// The locks of a statement. They outlast its attempts.
+struct StatementLocks<'a> {
+    held: LockGuard,
+    has_table_lock: bool,
+    kind: DmlKind,
+    cancel: &'a CancelToken,
+}
+
+impl<'a> StatementLocks<'a> {
+    fn new(session: &Session, kind: DmlKind, cancel: &'a CancelToken) -> Self {
+        StatementLocks { held: locks::none(session), has_table_lock: false, kind, cancel }
+    }
+
+    /// Rows computed under a table lock need no recheck. Snapshot transactions are checked when
+    /// their rows are buffered.
+    fn needs_recheck(&self, session: &Session) -> bool {
+        self.kind != DmlKind::Insert && !isolation::has_snapshot(session) && !self.has_table_lock
+    }
+
+    /// For a statement that is too large for row locks.
+    async fn lock_table(
+        &mut self,
+        session: &Session,
+        point: &ReadPoint,
+        table: ObjectId,
+    ) -> Result<ReadValidity> {
+        if !self.needs_recheck(session) {
+            return Ok(Valid);
+        }
+        self.has_table_lock = true;
+        if locks::rows(session, &mut self.held, table, None, self.cancel).await? {
+            return Ok(Stale);
+        }
+        Ok(if is_current(session, point, table, None, self.cancel).await? { Valid } else { Stale })
+    }
+
+    /// Without `keys`, the whole table is locked.
+    async fn lock_rows(
+        &mut self,
+        session: &Session,
+        point: &ReadPoint,
+        table: &Relation,
+        changes: &DmlChanges,
+        keys: Option<&BinaryArray>,
+    ) -> Result<ReadValidity> {
+        let needs_locks = !changes.is_empty() || session.transaction.is_open();
+        let waited = needs_locks
+            && lock_written(session, &mut self.held, table, changes, keys, self.cancel).await?;
+        let needs_recheck = self.needs_recheck(session);
+        self.has_table_lock |= keys.is_none();
+        if !needs_recheck {
+            return Ok(Valid);
+        }
+        if waited {
+            return Ok(Stale);
+        }
+        Ok(if is_current(session, point, table.id, keys, self.cancel).await? {
+            Valid
+        } else {
+            Stale
+        })
+    }
+
+    /// Takes the exclusive locks that the removal of keys needs.
+    async fn lock_removal(
+        &mut self,
+        session: &Session,
+        point: &ReadPoint,
+        table: ObjectId,
+        changes: &DmlChanges,
+        attempt: usize,
+    ) -> Result<ReadValidity> {
+        let Some(names) = locks::of_removal(point, table, changes)? else { return Ok(Valid) };
+        if session.transaction.created.contains(&table) {
+            return Ok(Valid);
+        }
+        let target = || LockTarget::Exclusive(&names);
+        if self.cancel.race(self.held.try_lock(table, target())).await? {
+            return Ok(Valid);
+        }
+        // The holder may go on to update the rows, so they are not locked during the wait.
+        self.held = locks::none(session);
+        self.has_table_lock = false;
+        if attempt < locks::SINGLE_WAITS {
+            Box::pin(locks::take_contended(session, table, target(), self.cancel)).await?;
+        } else {
+            Box::pin(locks::take(session, &mut self.held, table, target(), self.cancel)).await?;
+        }
+        Ok(Stale)
+    }
 }
 
 async fn run_in_parts(

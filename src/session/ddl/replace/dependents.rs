@@ -26,7 +26,7 @@ pub(super) struct KeptRelation {
     graph: Option<FragmentGraph>,
 }
 
-type KeepOutcome = std::result::Result<KeptRelation, RewireObstacle>;
+pub(super) type KeepOutcome = std::result::Result<KeptRelation, RewireObstacle>;
 
 /// The catalog before a replacement, and as far as it has come.
 #[derive(Clone)]

@@ -15,7 +15,7 @@ use crate::outcome::{Notice, StatementOutcome};
 use crate::prepared::BindEnvironment;
 use crate::session::{Session, SessionStatement};
 use crate::write::constraints;
-use dependents::{ReplacementCatalogs, created};
+use dependents::{KeepOutcome, ReplacementCatalogs, created};
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::codec::ONLINE_CHANGES;
 use eddyline_protocol::plan::SINK_POSITION;
@@ -151,6 +151,18 @@ pub(crate) async fn redefine_view(
     super::run(session, &DdlStatement::new("CREATE VIEW", vec![step]), &[], cancel).await
 }
 
+/// What a replacement has decided and built so far.
+struct PendingSwap {
+    catalogs: ReplacementCatalogs,
+    effects: Vec<ObjectEffect>,
+    /// Each replaced relation and its successor, beginning with the one that the statement names.
+    pairs: Vec<(ObjectId, ObjectId)>,
+    /// The changes that attach kept dependents to the successors.
+    rewired: Vec<CatalogChange>,
+    /// The kept relations whose temporal joins look rows up again.
+    repeating: Vec<ObjectId>,
+}
+
 impl DdlRun<'_> {
     pub(super) async fn replace(&mut self, replace: &ReplaceRelations) -> Result<()> {
         let catalog = self.session.catalog();
@@ -204,15 +216,18 @@ impl DdlRun<'_> {
     async fn swap(&mut self, replace: &ReplaceRelations) -> Result<Vec<ObjectEffect>> {
         let before = self.session.catalog();
         let is_dry_run = self.session.view.is_dry_run();
-        let mut catalogs = ReplacementCatalogs::new(before.clone(), replace, self.is_autocommit);
-        let mut effects = Vec::new();
-        let mut pairs = Vec::new();
-        let mut rewired = Vec::new();
-        let mut repeating = Vec::new();
+        let mut swap = PendingSwap {
+            catalogs: ReplacementCatalogs::new(before.clone(), replace, self.is_autocommit),
+            effects: Vec::new(),
+            pairs: Vec::new(),
+            rewired: Vec::new(),
+            repeating: Vec::new(),
+        };
         self.relation(replace.relations[0])?;
         // An earlier step may have dropped some.
         for old in replace.relations.iter().filter_map(|id| before.relations.get(id)) {
-            if old.is_retired() && !pairs.is_empty() && before.dependents(old.id).next().is_none() {
+            let is_dependent = !swap.pairs.is_empty();
+            if is_dependent && old.is_retired() && before.dependents(old.id).next().is_none() {
                 self.session.view.push(CatalogChange::Drop(vec![old.id]))?;
                 continue;
             }
@@ -222,82 +237,35 @@ impl DdlRun<'_> {
             };
             let is_recovered = matches!(replace.successor, ReplacementDefinition::Same)
                 && old.subscription.is_none();
-            let redefined = if pairs.is_empty() { None } else { self.redefinition(&catalogs, old) };
-            if !pairs.is_empty() && !is_recovered && !matches!(redefined, Some((_, true))) {
-                let mut kept = match catalogs.keep(self.session, old) {
+            let redefined =
+                if is_dependent { self.redefinition(&swap.catalogs, old) } else { None };
+            if is_dependent && !is_recovered && !matches!(redefined, Some((_, true))) {
+                let kept = match swap.catalogs.keep(self.session, old) {
                     Err(error) if redefined.is_some() => Err(RewireObstacle::new(error.message())),
                     kept => kept?,
                 };
-                if let (Ok(plan), false) = (&kept, is_dry_run) {
-                    let differences = catalogs.differences(plan);
-                    kept = catch_up::check_differences(
-                        self.session,
-                        &pairs,
-                        old.id,
-                        &differences,
-                        self.cancel,
-                    )
-                    .await?
-                    .and(kept);
-                    if kept.is_ok() {
-                        repeating.extend(
-                            catch_up::repeated_lookups(
-                                self.session,
-                                old.id,
-                                &differences,
-                                self.cancel,
-                            )
-                            .await?,
-                        );
-                    }
-                }
-                match kept {
-                    Ok(kept) => {
-                        let mut lost = catalogs.lost_changes(old);
-                        lost.extend(repeating.contains(&old.id).then(|| {
-                            "the results of its temporal join for rows that change".to_owned()
-                        }));
-                        effects.push(ObjectEffect {
-                            lost,
-                            ..ObjectEffect::new(ObjectAction::Keep, old)
-                        });
-                        rewired.extend(catalogs.add_kept(kept));
-                        continue;
-                    }
-                    Err(obstacle) => {
-                        (effect.action, effect.reason) = (ObjectAction::Rebuild, obstacle.reason)
-                    }
-                }
+                let Some(obstacle) = self.try_keep(&mut swap, old, kept).await? else { continue };
+                effect.action = ObjectAction::Rebuild;
+                effect.reason = obstacle.reason;
             }
-            // A script of pg_dump creates its views, loads the rows, and only then adds primary
-            // keys.
-            if !self.session.variables.is_on("check_function_bodies")
-                && old.definition.ends_with("WITH NO DATA")
-            {
-                effect.lost.clear();
-            }
-            if self.resends_upserts
-                && !pairs.is_empty()
-                && resend::keeps_keys(self.session, &catalogs, old, self.cancel).await?
-            {
-                effect.lost.retain(|lost| lost != SINK_POSITION);
-            }
+            self.excuse_losses(&swap, old, &mut effect.lost).await?;
             // A dependent that loses its position anyway needs `allow_state_loss` instead.
-            let must_drain = self.resends_upserts
-                && (pairs.is_empty() || effect.lost.iter().all(|lost| lost != SINK_POSITION));
-            effects.push(effect);
+            let keeps_position = effect.lost.iter().all(|lost| lost != SINK_POSITION);
+            let must_drain = self.resends_upserts && (!is_dependent || keeps_position);
+            swap.effects.push(effect);
             if !is_dry_run {
-                self.check_allowed(&effects)?;
+                self.check_allowed(&swap.effects)?;
             }
-            let definition = if pairs.is_empty() {
-                Some(&replace.successor)
-            } else {
+            let definition = if is_dependent {
                 redefined.as_ref().map(|(new, _)| new)
+            } else {
+                Some(&replace.successor)
             };
-            let id = self.build_successor(&catalogs, old, definition, must_drain).await?;
-            catalogs.add_successor(&self.session.view.stored(), old, id)?;
-            pairs.push((old.id, id));
+            let id = self.build_successor(&swap.catalogs, old, definition, must_drain).await?;
+            swap.catalogs.add_successor(&self.session.view.stored(), old, id)?;
+            swap.pairs.push((old.id, id));
         }
+        let PendingSwap { effects, pairs, rewired, .. } = swap;
         if !is_dry_run {
             self.check_allowed(&effects)?;
         }
@@ -312,6 +280,65 @@ impl DdlRun<'_> {
             }
         }
         Ok(effects)
+    }
+
+    /// Keeps a dependent and its state, or returns what prevents that.
+    async fn try_keep(
+        &mut self,
+        swap: &mut PendingSwap,
+        old: &Relation,
+        kept: KeepOutcome,
+    ) -> Result<Option<RewireObstacle>> {
+        let kept = match kept {
+            Ok(kept) => kept,
+            Err(obstacle) => return Ok(Some(obstacle)),
+        };
+        if !self.session.view.is_dry_run() {
+            let differences = swap.catalogs.differences(&kept);
+            let checked = catch_up::check_differences(
+                self.session,
+                &swap.pairs,
+                old.id,
+                &differences,
+                self.cancel,
+            );
+            if let Err(obstacle) = checked.await? {
+                return Ok(Some(obstacle));
+            }
+            let repeated =
+                catch_up::repeated_lookups(self.session, old.id, &differences, self.cancel);
+            swap.repeating.extend(repeated.await?);
+        }
+        let mut lost = swap.catalogs.lost_changes(old);
+        if swap.repeating.contains(&old.id) {
+            lost.push("the results of its temporal join for rows that change".to_owned());
+        }
+        swap.effects.push(ObjectEffect { lost, ..ObjectEffect::new(ObjectAction::Keep, old) });
+        swap.rewired.extend(swap.catalogs.add_kept(kept));
+        Ok(None)
+    }
+
+    /// Removes from `lost` what the rebuild of `old` loses only in name.
+    async fn excuse_losses(
+        &mut self,
+        swap: &PendingSwap,
+        old: &Relation,
+        lost: &mut Vec<String>,
+    ) -> Result<()> {
+        // A script of pg_dump creates its views, loads the rows, and only then adds primary
+        // keys.
+        if !self.session.variables.is_on("check_function_bodies")
+            && old.definition.ends_with("WITH NO DATA")
+        {
+            lost.clear();
+        }
+        if self.resends_upserts
+            && !swap.pairs.is_empty()
+            && resend::keeps_keys(self.session, &swap.catalogs, old, self.cancel).await?
+        {
+            lost.retain(|lost| lost != SINK_POSITION);
+        }
+        Ok(())
     }
 
     /// A dependent's [`Redefinition`] and whether it is named, if all that it reads exists by now.
