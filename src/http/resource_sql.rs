@@ -67,35 +67,7 @@ impl Creation {
         family: ResourceKind,
         or_replace: bool,
     ) -> Result<(String, usize), HttpError> {
-        if self.name.is_empty() {
-            return Err(HttpError::bad_request(format!(
-                "the {} needs a \"name\"",
-                family.singular()
-            )));
-        }
-        let unwanted = match family {
-            ResourceKind::Views => self.columns.is_some() || self.from.is_some(),
-            ResourceKind::Indexes | ResourceKind::Subscriptions => {
-                self.columns.is_some() || self.primary_key.is_some() || self.query.is_some()
-            }
-            ResourceKind::Sinks => self.columns.is_some() || self.primary_key.is_some(),
-            ResourceKind::Sources | ResourceKind::Tables => {
-                self.query.is_some() || self.from.is_some()
-            }
-        };
-        if unwanted
-            || family != ResourceKind::Indexes && (self.key.is_some() || self.options.unique)
-        {
-            return Err(HttpError::bad_request(format!(
-                "the body has fields that {} does not have",
-                family.with_article()
-            ))
-            .with_hint(
-                "Views have name, query, with, options; indexes name, from, key; subscriptions \
-                 name, from, with; sinks name, query or from, with; tables and sources name, \
-                 columns, primary_key, with.",
-            ));
-        }
+        self.check_fields(family)?;
         let kind = match (family, self.options.materialized) {
             (ResourceKind::Views, None | Some(true)) => "MATERIALIZED VIEW",
             (ResourceKind::Views, Some(false)) => "VIEW",
@@ -111,27 +83,7 @@ impl Creation {
         let mut sql =
             format!("CREATE {}{kind} {exists}", if or_replace { "OR REPLACE " } else { "" });
         if family == ResourceKind::Indexes {
-            let table = self
-                .from
-                .as_deref()
-                .map(RelationName::parse)
-                .filter(|table| table.schema == name.schema);
-            let needs = || {
-                HttpError::bad_request(
-                    "an index needs \"key\", and in \"from\" a relation of its own schema",
-                )
-            };
-            let (table, key) = table.zip(self.key.as_ref()).ok_or_else(needs)?;
-            return Ok((
-                format!(
-                    "{sql}{} ON {} ({}){}",
-                    ident(&name.name),
-                    table.quoted(),
-                    idents(key),
-                    self.connector()?
-                ),
-                0,
-            ));
+            return Ok((sql + &self.index_clauses(&name)?, 0));
         }
         sql += &name.quoted();
         if family == ResourceKind::Views {
@@ -166,6 +118,60 @@ impl Creation {
             sql += &self.connector()?;
         }
         Ok((sql, begins))
+    }
+
+    fn check_fields(&self, family: ResourceKind) -> Result<(), HttpError> {
+        if self.name.is_empty() {
+            return Err(HttpError::bad_request(format!(
+                "the {} needs a \"name\"",
+                family.singular()
+            )));
+        }
+        let unwanted = match family {
+            ResourceKind::Views => self.columns.is_some() || self.from.is_some(),
+            ResourceKind::Indexes | ResourceKind::Subscriptions => {
+                self.columns.is_some() || self.primary_key.is_some() || self.query.is_some()
+            }
+            ResourceKind::Sinks => self.columns.is_some() || self.primary_key.is_some(),
+            ResourceKind::Sources | ResourceKind::Tables => {
+                self.query.is_some() || self.from.is_some()
+            }
+        };
+        let has_index_fields = self.key.is_some() || self.options.unique;
+        if unwanted || family != ResourceKind::Indexes && has_index_fields {
+            return Err(HttpError::bad_request(format!(
+                "the body has fields that {} does not have",
+                family.with_article()
+            ))
+            .with_hint(
+                "Views have name, query, with, options; indexes name, from, key; subscriptions \
+                 name, from, with; sinks name, query or from, with; tables and sources name, \
+                 columns, primary_key, with.",
+            ));
+        }
+        Ok(())
+    }
+
+    /// CREATE INDEX from the index's name on.
+    fn index_clauses(&self, name: &RelationName) -> Result<String, HttpError> {
+        let table = self
+            .from
+            .as_deref()
+            .map(RelationName::parse)
+            .filter(|table| table.schema == name.schema);
+        let needs = || {
+            HttpError::bad_request(
+                "an index needs \"key\", and in \"from\" a relation of its own schema",
+            )
+        };
+        let (table, key) = table.zip(self.key.as_ref()).ok_or_else(needs)?;
+        Ok(format!(
+            "{} ON {} ({}){}",
+            ident(&name.name),
+            table.quoted(),
+            idents(key),
+            self.connector()?
+        ))
     }
 
     fn column_list(&self) -> Result<String, HttpError> {

@@ -137,6 +137,17 @@ impl<'a> ColumnEncoder<'a> {
 pub(crate) const SPECIAL_NUMBERS: [(u16, &str); 3] =
     [(0xC000, "NaN"), (0xD000, "Infinity"), (0xF000, "-Infinity")];
 
+/// Appends a number in network byte order.
+macro_rules! put {
+    ($out:expr, $value:expr) => {
+        $out.extend_from_slice(&($value).to_be_bytes())
+    };
+}
+
+fn value_of<T: ArrowPrimitiveType>(array: &dyn Array, row: usize) -> T::Native {
+    array.as_primitive::<T>().value(row)
+}
+
 /// The value of a row in Postgres' binary form, without its length.
 fn write_binary(
     array: &dyn Array,
@@ -146,28 +157,18 @@ fn write_binary(
     out: &mut Vec<u8>,
 ) -> Result<()> {
     use DataType as T;
-    macro_rules! value {
-        ($t:ty) => {
-            array.as_primitive::<$t>().value(row)
-        };
-    }
-    macro_rules! put {
-        ($value:expr) => {
-            out.extend_from_slice(&($value).to_be_bytes())
-        };
-    }
     match array.data_type() {
         T::Boolean => out.push(u8::from(array.as_boolean().value(row))),
-        T::Int8 => put!(i16::from(value!(Int8Type))),
-        T::UInt8 => put!(i16::from(value!(UInt8Type))),
-        T::Int16 => put!(value!(Int16Type)),
-        T::UInt16 => put!(i32::from(value!(UInt16Type))),
-        T::Int32 => put!(value!(Int32Type)),
-        T::UInt32 => put!(value!(UInt32Type)),
-        T::Int64 => put!(value!(Int64Type)),
-        T::UInt64 => write_numeric(&value!(UInt64Type).to_string(), out),
-        T::Float32 => put!(value!(Float32Type)),
-        T::Float64 => put!(value!(Float64Type)),
+        T::Int8 => put!(out, i16::from(value_of::<Int8Type>(array, row))),
+        T::UInt8 => put!(out, i16::from(value_of::<UInt8Type>(array, row))),
+        T::Int16 => put!(out, value_of::<Int16Type>(array, row)),
+        T::UInt16 => put!(out, i32::from(value_of::<UInt16Type>(array, row))),
+        T::Int32 => put!(out, value_of::<Int32Type>(array, row)),
+        T::UInt32 => put!(out, value_of::<UInt32Type>(array, row)),
+        T::Int64 => put!(out, value_of::<Int64Type>(array, row)),
+        T::UInt64 => write_numeric(&value_of::<UInt64Type>(array, row).to_string(), out),
+        T::Float32 => put!(out, value_of::<Float32Type>(array, row)),
+        T::Float64 => put!(out, value_of::<Float64Type>(array, row)),
         of if of.is_sql_numeric() => write_numeric(&TextColumn::new(array).text(row), out),
         T::Utf8 => out.extend_from_slice(array.as_string::<i32>().value(row).as_bytes()),
         T::LargeUtf8 => out.extend_from_slice(array.as_string::<i64>().value(row).as_bytes()),
@@ -181,50 +182,7 @@ fn write_binary(
         of if network::is_network(of) => InetValue::decode(array.as_fixed_size_binary().value(row))
             .write_wire(*of == network::CIDR, out),
         T::FixedSizeBinary(_) => out.extend_from_slice(array.as_fixed_size_binary().value(row)),
-        T::Date32 => match value!(Date32Type) {
-            infinite @ (i32::MIN | i32::MAX) => put!(infinite),
-            days => put!(in_range(i64::from(days) - EPOCH_DAYS)?),
-        },
-        T::Date64 => put!(in_range(value!(Date64Type).div_euclid(86_400_000) - EPOCH_DAYS)?),
-        T::Time32(TimeUnit::Second) => put!(i64::from(value!(Time32SecondType)) * 1_000_000),
-        T::Time32(_) => put!(i64::from(value!(Time32MillisecondType)) * 1_000),
-        T::Time64(TimeUnit::Nanosecond) => put!(value!(Time64NanosecondType).div_euclid(1_000)),
-        T::Time64(_) => put!(value!(Time64MicrosecondType)),
-        T::Timestamp(unit, _) => {
-            let micros = match unit {
-                TimeUnit::Second => value!(TimestampSecondType).checked_mul(1_000_000),
-                TimeUnit::Millisecond => value!(TimestampMillisecondType).checked_mul(1_000),
-                TimeUnit::Microsecond => Some(value!(TimestampMicrosecondType)),
-                TimeUnit::Nanosecond => Some(value!(TimestampNanosecondType).div_euclid(1_000)),
-            };
-            match micros {
-                Some(infinite @ (i64::MIN | i64::MAX)) => put!(infinite),
-                micros => put!(
-                    micros
-                        .and_then(|m| m.checked_sub(EPOCH_MICROS))
-                        .ok_or_else(timestamp_out_of_range)?
-                ),
-            }
-        }
-        T::Interval(IntervalUnit::MonthDayNano) => {
-            let v = value!(IntervalMonthDayNanoType);
-            put!(v.nanoseconds.div_euclid(1_000));
-            put!(v.days);
-            put!(v.months);
-        }
-        T::Duration(unit) => {
-            let micros = match unit {
-                TimeUnit::Second => value!(DurationSecondType).checked_mul(1_000_000),
-                TimeUnit::Millisecond => value!(DurationMillisecondType).checked_mul(1_000),
-                TimeUnit::Microsecond => Some(value!(DurationMicrosecondType)),
-                TimeUnit::Nanosecond => Some(value!(DurationNanosecondType).div_euclid(1_000)),
-            };
-            put!(micros.ok_or_else(|| Error::user(
-                SqlState::DATETIME_OVERFLOW,
-                "interval out of range"
-            ))?);
-            put!(0i64);
-        }
+        of if of.is_temporal() => write_time(array, row, out)?,
         T::List(_) if eddyline_types::map::parts(array.data_type()).is_none() => {
             write_list(array, row, oids.get(1..).unwrap_or_default(), text_settings, out)?
         }
@@ -234,42 +192,126 @@ fn write_binary(
         of if text_search::is_text_search(of) => TextSearchType::of(of)
             .into_iter()
             .for_each(|kind| kind.write_wire(text_search::encoded(array).value(row), out)),
-        of if range::is_range(of) => {
-            let flags = range::wire_flags(array.as_struct(), row);
-            out.push(flags);
-            for (bounds, _) in range::bounds(array.as_struct())
-                .into_iter()
-                .zip(range::from_wire_flags(flags).1)
-                .filter(|(_, is_sent)| *is_sent)
-            {
-                let mut bytes = Vec::new();
-                write_binary(bounds, row, &[], text_settings, &mut bytes)?;
-                put!(bytes.len() as i32);
-                out.extend(bytes);
-            }
-        }
-        T::Struct(_) => {
-            let fields = array.as_struct();
-            put!(fields.num_columns() as i32);
-            let mut rest = oids.get(1..).unwrap_or_default();
-            for field in fields.columns() {
-                let count = if field.data_type().is_nested() {
-                    nested_oids(&SqlType::of(field.data_type())).len()
-                } else {
-                    1
-                };
-                let field = plain(field)?;
-                let column = ColumnEncoder::nested(
-                    field.as_ref(),
-                    rest.split_off(..count).unwrap_or_default(),
-                    text_settings,
-                );
-                put!(column.oid());
-                column.write(row, out)?;
-            }
-        }
+        of if range::is_range(of) => write_range(array.as_struct(), row, text_settings, out)?,
+        T::Struct(_) => write_record(array.as_struct(), row, oids, text_settings, out)?,
         // Types without an SQL form go as text.
         _ => TextColumn::new(array).write(row, out),
+    }
+    Ok(())
+}
+
+fn write_time(array: &dyn Array, row: usize, out: &mut Vec<u8>) -> Result<()> {
+    use DataType as T;
+    match array.data_type() {
+        T::Date32 => match value_of::<Date32Type>(array, row) {
+            infinite @ (i32::MIN | i32::MAX) => put!(out, infinite),
+            days => put!(out, in_range(i64::from(days) - EPOCH_DAYS)?),
+        },
+        T::Date64 => put!(
+            out,
+            in_range(value_of::<Date64Type>(array, row).div_euclid(86_400_000) - EPOCH_DAYS)?
+        ),
+        T::Time32(TimeUnit::Second) => {
+            put!(out, i64::from(value_of::<Time32SecondType>(array, row)) * 1_000_000)
+        }
+        T::Time32(_) => put!(out, i64::from(value_of::<Time32MillisecondType>(array, row)) * 1_000),
+        T::Time64(TimeUnit::Nanosecond) => {
+            put!(out, value_of::<Time64NanosecondType>(array, row).div_euclid(1_000))
+        }
+        T::Time64(_) => put!(out, value_of::<Time64MicrosecondType>(array, row)),
+        T::Timestamp(unit, _) => {
+            let micros = match unit {
+                TimeUnit::Second => {
+                    value_of::<TimestampSecondType>(array, row).checked_mul(1_000_000)
+                }
+                TimeUnit::Millisecond => {
+                    value_of::<TimestampMillisecondType>(array, row).checked_mul(1_000)
+                }
+                TimeUnit::Microsecond => Some(value_of::<TimestampMicrosecondType>(array, row)),
+                TimeUnit::Nanosecond => {
+                    Some(value_of::<TimestampNanosecondType>(array, row).div_euclid(1_000))
+                }
+            };
+            match micros {
+                Some(infinite @ (i64::MIN | i64::MAX)) => put!(out, infinite),
+                micros => {
+                    let since_2000 = micros.and_then(|m| m.checked_sub(EPOCH_MICROS));
+                    put!(out, since_2000.ok_or_else(timestamp_out_of_range)?)
+                }
+            }
+        }
+        T::Interval(IntervalUnit::MonthDayNano) => {
+            let v = value_of::<IntervalMonthDayNanoType>(array, row);
+            put!(out, v.nanoseconds.div_euclid(1_000));
+            put!(out, v.days);
+            put!(out, v.months);
+        }
+        T::Duration(unit) => {
+            let micros = match unit {
+                TimeUnit::Second => {
+                    value_of::<DurationSecondType>(array, row).checked_mul(1_000_000)
+                }
+                TimeUnit::Millisecond => {
+                    value_of::<DurationMillisecondType>(array, row).checked_mul(1_000)
+                }
+                TimeUnit::Microsecond => Some(value_of::<DurationMicrosecondType>(array, row)),
+                TimeUnit::Nanosecond => {
+                    Some(value_of::<DurationNanosecondType>(array, row).div_euclid(1_000))
+                }
+            };
+            let overflow = || Error::user(SqlState::DATETIME_OVERFLOW, "interval out of range");
+            put!(out, micros.ok_or_else(overflow)?);
+            put!(out, 0i64);
+        }
+        _ => TextColumn::new(array).write(row, out),
+    }
+    Ok(())
+}
+
+fn write_range(
+    ranges: &StructArray,
+    row: usize,
+    text_settings: TextSettings,
+    out: &mut Vec<u8>,
+) -> Result<()> {
+    let flags = range::wire_flags(ranges, row);
+    out.push(flags);
+    for (bounds, _) in range::bounds(ranges)
+        .into_iter()
+        .zip(range::from_wire_flags(flags).1)
+        .filter(|(_, is_sent)| *is_sent)
+    {
+        let mut bytes = Vec::new();
+        write_binary(bounds, row, &[], text_settings, &mut bytes)?;
+        put!(out, bytes.len() as i32);
+        out.extend(bytes);
+    }
+    Ok(())
+}
+
+fn write_record(
+    fields: &StructArray,
+    row: usize,
+    oids: &[u32],
+    text_settings: TextSettings,
+    out: &mut Vec<u8>,
+) -> Result<()> {
+    put!(out, fields.num_columns() as i32);
+    let mut rest = oids.get(1..).unwrap_or_default();
+    for field in fields.columns() {
+        let count = if field.data_type().is_nested() {
+            nested_oids(&SqlType::of(field.data_type())).len()
+        } else {
+            1
+        };
+        let field = plain(field)?;
+        let column = ColumnEncoder::nested(
+            field.as_ref(),
+            rest.split_off(..count).unwrap_or_default(),
+            text_settings,
+        );
+        put!(out, column.oid());
+        column.write(row, out)?;
     }
     Ok(())
 }

@@ -151,17 +151,19 @@ fn string(value: &[u8], encoding: ClientEncoding) -> Result<ArrayRef, BinaryDeco
     Ok(Arc::new(StringArray::from(vec![&*encoding.decode(value)?])))
 }
 
+/// An array of one value.
+macro_rules! array {
+    ($array:ident, $value:expr) => {
+        Arc::new($array::from(vec![$value])) as ArrayRef
+    };
+}
+
 /// A value as Postgres' receive functions read it.
 pub(crate) fn binary(
     value: &[u8],
     oid: u32,
     encoding: ClientEncoding,
 ) -> Result<ArrayRef, BinaryDecodeError> {
-    macro_rules! array {
-        ($array:ident, $value:expr) => {
-            Arc::new($array::from(vec![$value])) as ArrayRef
-        };
-    }
     let Some(known) = PG_TYPES.iter().find(|t| t.oid == oid) else {
         return match PG_TYPES.iter().find(|t| t.array_oid == oid && oid != 0) {
             Some(element) => list(value, element.oid, encoding),
@@ -169,7 +171,6 @@ pub(crate) fn binary(
             None => string(value, encoding),
         };
     };
-    let timestamp_overflow = || Error::user(SqlState::DATETIME_OVERFLOW, "timestamp out of range");
     Ok(match *known {
         PG_BOOL => array!(BooleanArray, fixed::<1>(value)? != [0]),
         PG_INT2 => array!(Int16Array, i16::from_be_bytes(fixed(value)?)),
@@ -185,87 +186,35 @@ pub(crate) fn binary(
             eddyline_types::value_parse::canonical_float(f64::from_be_bytes(fixed(value)?))
         ),
         PG_BYTEA => Arc::new(BinaryArray::from(vec![value])),
-        PG_DATE => {
-            let days = match i32::from_be_bytes(fixed(value)?) {
-                infinite @ (i32::MIN | i32::MAX) => i64::from(infinite),
-                days => i64::from(days) + EPOCH_DAYS,
-            };
-            array!(
-                Date32Array,
-                i32::try_from(days)
-                    .map_err(|_| Error::user(SqlState::DATETIME_OVERFLOW, "date out of range"))?
-            )
-        }
+        PG_DATE => date(value)?,
         PG_TIME => match i64::from_be_bytes(fixed(value)?) {
             micros @ 0..=86_400_000_000 => array!(Time64MicrosecondArray, micros),
             _ => return Err(Error::user(SqlState::DATETIME_OVERFLOW, "time out of range").into()),
         },
-        PG_TIMESTAMP | PG_TIMESTAMPTZ => {
-            let micros = match i64::from_be_bytes(fixed(value)?) {
-                infinite @ (i64::MIN | i64::MAX) => infinite,
-                micros => micros.checked_add(EPOCH_MICROS).ok_or_else(timestamp_overflow)?,
-            };
-            let array = TimestampMicrosecondArray::from(vec![micros]);
-            Arc::new(if *known == PG_TIMESTAMPTZ { array.with_timezone("UTC") } else { array })
-        }
-        PG_INTERVAL => {
-            let bytes: [u8; 16] = fixed(value)?;
-            let micros = i64::from_be_bytes(fixed(&bytes[..8])?);
-            let days = i32::from_be_bytes(fixed(&bytes[8..12])?);
-            let months = i32::from_be_bytes(fixed(&bytes[12..])?);
-            let nanos = micros
-                .checked_mul(1_000)
-                .ok_or_else(|| Error::user(SqlState::DATETIME_OVERFLOW, "interval out of range"))?;
-            array!(IntervalMonthDayNanoArray, IntervalMonthDayNano::new(months, days, nanos))
-        }
+        PG_TIMESTAMP => Arc::new(timestamp(value)?),
+        PG_TIMESTAMPTZ => Arc::new(timestamp(value)?.with_timezone("UTC")),
+        PG_INTERVAL => interval(value)?,
         PG_NUMERIC => numeric(value)?,
         PG_TIMETZ => {
             timetz::column([Some(ZonedTime::from_wire(value).ok_or(BinaryDecodeError::Format)?)])?
         }
         PG_INT4RANGE | PG_INT8RANGE | PG_NUMRANGE | PG_DATERANGE | PG_TSRANGE | PG_TSTZRANGE => {
-            range_of(
-                value,
-                sql_types::from_oid(oid)
-                    .as_ref()
-                    .and_then(range::element)
-                    .ok_or(BinaryDecodeError::Format)?,
-                encoding,
-            )?
+            let of = sql_types::from_oid(oid);
+            let element = of.as_ref().and_then(range::element);
+            range_of(value, element.ok_or(BinaryDecodeError::Format)?, encoding)?
         }
-        PG_TSVECTOR | PG_TSQUERY => {
-            let kind =
-                if *known == PG_TSVECTOR { TextSearchType::Vector } else { TextSearchType::Query };
-            kind.column(
-                [Some(kind.read_wire(value).ok_or(BinaryDecodeError::Format)?)]
-                    .into_iter()
-                    .collect(),
-            )
-        }
-        PG_INET | PG_CIDR => {
-            let of = if *known == PG_INET { network::INET } else { network::CIDR };
-            parse_column(
-                &of,
-                &[Some(&InetValue::from_wire(value).ok_or(BinaryDecodeError::Format)?.text(true))],
-            )?
-        }
+        PG_TSVECTOR => text_search_value(value, TextSearchType::Vector)?,
+        PG_TSQUERY => text_search_value(value, TextSearchType::Query)?,
+        PG_INET => address(value, &network::INET)?,
+        PG_CIDR => address(value, &network::CIDR)?,
         PG_UUID => {
             let bytes: [u8; 16] = fixed(value)?;
             Arc::new(FixedSizeBinaryArray::try_from_iter(std::iter::once(bytes))?)
         }
-        PG_JSONB | PG_JSON => {
-            // Only `jsonb` has this version byte. COPY knows a column by its storage, which the two
-            // share in older tables.
-            let text = value.strip_prefix(&[1]).unwrap_or(value);
-            parse_column(
-                if *known == PG_JSON { &JSON } else { &JSONB },
-                &[Some(&encoding.decode(text)?)],
-            )?
-        }
-        PG_VECTOR | PG_HALFVEC => {
-            let of = if *known == PG_VECTOR { VectorType::Single } else { VectorType::Half };
-            let elements = of.read_wire(value).ok_or(BinaryDecodeError::Format)?;
-            of.check(&elements).map(|()| of.column([Some(elements)]))?
-        }
+        PG_JSON => json_value(value, &JSON, encoding)?,
+        PG_JSONB => json_value(value, &JSONB, encoding)?,
+        PG_VECTOR => vector_value(value, VectorType::Single)?,
+        PG_HALFVEC => vector_value(value, VectorType::Half)?,
         PG_RECORD => {
             return Err(Error::unsupported(
                 "input of anonymous composite types is not implemented",
@@ -274,6 +223,62 @@ pub(crate) fn binary(
         }
         _ => string(value, encoding)?,
     })
+}
+
+fn date(value: &[u8]) -> Result<ArrayRef, BinaryDecodeError> {
+    let days = match i32::from_be_bytes(fixed(value)?) {
+        infinite @ (i32::MIN | i32::MAX) => i64::from(infinite),
+        days => i64::from(days) + EPOCH_DAYS,
+    };
+    let overflow = |_| Error::user(SqlState::DATETIME_OVERFLOW, "date out of range");
+    Ok(array!(Date32Array, i32::try_from(days).map_err(overflow)?))
+}
+
+fn timestamp(value: &[u8]) -> Result<TimestampMicrosecondArray, BinaryDecodeError> {
+    let timestamp_overflow = || Error::user(SqlState::DATETIME_OVERFLOW, "timestamp out of range");
+    let micros = match i64::from_be_bytes(fixed(value)?) {
+        infinite @ (i64::MIN | i64::MAX) => infinite,
+        micros => micros.checked_add(EPOCH_MICROS).ok_or_else(timestamp_overflow)?,
+    };
+    Ok(TimestampMicrosecondArray::from(vec![micros]))
+}
+
+fn interval(value: &[u8]) -> Result<ArrayRef, BinaryDecodeError> {
+    let bytes: [u8; 16] = fixed(value)?;
+    let micros = i64::from_be_bytes(fixed(&bytes[..8])?);
+    let days = i32::from_be_bytes(fixed(&bytes[8..12])?);
+    let months = i32::from_be_bytes(fixed(&bytes[12..])?);
+    let nanos = micros
+        .checked_mul(1_000)
+        .ok_or_else(|| Error::user(SqlState::DATETIME_OVERFLOW, "interval out of range"))?;
+    Ok(array!(IntervalMonthDayNanoArray, IntervalMonthDayNano::new(months, days, nanos)))
+}
+
+fn text_search_value(value: &[u8], kind: TextSearchType) -> Result<ArrayRef, BinaryDecodeError> {
+    let encoded = kind.read_wire(value).ok_or(BinaryDecodeError::Format)?;
+    Ok(kind.column([Some(encoded)].into_iter().collect()))
+}
+
+fn address(value: &[u8], of: &DataType) -> Result<ArrayRef, BinaryDecodeError> {
+    let text = InetValue::from_wire(value).ok_or(BinaryDecodeError::Format)?.text(true);
+    Ok(parse_column(of, &[Some(&text)])?)
+}
+
+fn json_value(
+    value: &[u8],
+    of: &DataType,
+    encoding: ClientEncoding,
+) -> Result<ArrayRef, BinaryDecodeError> {
+    // Only `jsonb` has this version byte. COPY knows a column by its storage, which the two
+    // share in older tables.
+    let text = value.strip_prefix(&[1]).unwrap_or(value);
+    Ok(parse_column(of, &[Some(&encoding.decode(text)?)])?)
+}
+
+fn vector_value(value: &[u8], of: VectorType) -> Result<ArrayRef, BinaryDecodeError> {
+    let elements = of.read_wire(value).ok_or(BinaryDecodeError::Format)?;
+    of.check(&elements)?;
+    Ok(of.column([Some(elements)]))
 }
 
 fn numeric(value: &[u8]) -> Result<ArrayRef, BinaryDecodeError> {

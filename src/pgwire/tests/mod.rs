@@ -146,6 +146,49 @@ fn numbered(from: usize, count: usize) -> RecordBatch {
     RecordBatch::try_new(schema(&["int8", "text"]), vec![Arc::new(ids), Arc::new(names)]).unwrap()
 }
 
+impl FakeSession {
+    /// `count` rows, and then the failure, if any.
+    fn numbered_rows(
+        &self,
+        tag: &'static str,
+        count: usize,
+        failure: Option<Error>,
+    ) -> StatementOutcome {
+        let guard = CountDrop(self.shared.clone());
+        let rows = stream::iter((0..count).step_by(100).map(move |from| {
+            let _ = &guard;
+            Ok(numbered(from, 100.min(count - from)))
+        }));
+        let rows = rows.chain(stream::iter(failure.map(Err)));
+        StatementOutcome::rows(CommandTag::Rows(tag), schema(&["int8", "text"]), rows.boxed())
+    }
+
+    /// Waits until the statement is cancelled or the server stops.
+    async fn interruption(&self) -> Error {
+        self.cancel.notified().await;
+        if self.shared.stopped.load(Ordering::Relaxed) {
+            return Error::new(
+                ErrorKind::Unavailable,
+                SqlState::ADMIN_SHUTDOWN,
+                "terminating connection due to administrator command",
+            );
+        }
+        Error::cancelled("canceling statement due to user request")
+    }
+}
+
+fn copy_in() -> StatementOutcome {
+    let mut outcome = StatementOutcome::done(CommandTag::Affected("COPY", 0));
+    outcome.copy_in = Some(Box::new(CopyIn {
+        relation: ObjectId(1),
+        columns: vec![0, 1],
+        exprs: vec![],
+        numbered: vec![],
+        options: lines(),
+    }));
+    outcome
+}
+
 impl WireSession for FakeSession {
     type Statement = String;
     type Prepared = FakePrepared;
@@ -207,19 +250,9 @@ impl WireSession for FakeSession {
         parameters: &[ArrayRef],
     ) -> Result<StatementOutcome> {
         let count: usize = prepared.words.last().and_then(|w| w.parse().ok()).unwrap_or(0);
-        let rows = move |shared: Arc<FakeEngineState>| {
-            let guard = CountDrop(shared);
-            stream::iter((0..count).step_by(100).map(move |from| {
-                let _ = &guard;
-                Ok(numbered(from, 100.min(count - from)))
-            }))
-        };
+        let done = |tag: &str| StatementOutcome::done(CommandTag::Plain(tag.into()));
         Ok(match prepared.words[0].as_str() {
-            "rows" => StatementOutcome::rows(
-                CommandTag::Rows("SELECT"),
-                schema(&["int8", "text"]),
-                rows(self.shared.clone()).boxed(),
-            ),
+            "rows" => self.numbered_rows("SELECT", count, None),
             "echo" => {
                 let schema = prepared.result.clone().unwrap();
                 let batch = RecordBatch::try_new(schema.clone(), parameters.to_vec())?;
@@ -230,15 +263,8 @@ impl WireSession for FakeSession {
                 )
             }
             "fail" if count > 0 => {
-                let failure = stream::iter([Err(Error::user(
-                    SqlState::DIVISION_BY_ZERO,
-                    "division by zero",
-                ))]);
-                StatementOutcome::rows(
-                    CommandTag::Rows("SELECT"),
-                    schema(&["int8", "text"]),
-                    rows(self.shared.clone()).chain(failure).boxed(),
-                )
+                let failure = Error::user(SqlState::DIVISION_BY_ZERO, "division by zero");
+                self.numbered_rows("SELECT", count, Some(failure))
             }
             "fail" => {
                 if self.status == TransactionStatus::Open {
@@ -247,60 +273,36 @@ impl WireSession for FakeSession {
                 let error = Error::user(SqlState::UNDEFINED_TABLE, "relation \"x\" does not exist");
                 return Err(error.with_detail("facts").with_hint("advice").with_position(15));
             }
-            "sleep" => {
-                self.cancel.notified().await;
-                if self.shared.stopped.load(Ordering::Relaxed) {
-                    return Err(Error::new(
-                        ErrorKind::Unavailable,
-                        SqlState::ADMIN_SHUTDOWN,
-                        "terminating connection due to administrator command",
-                    ));
-                }
-                return Err(Error::cancelled("canceling statement due to user request"));
-            }
+            "sleep" => return Err(self.interruption().await),
             "begin" => {
                 self.status = TransactionStatus::Open;
-                StatementOutcome::done(CommandTag::Plain("BEGIN".into()))
+                done("BEGIN")
             }
             "commit" | "rollback" => {
                 self.status = TransactionStatus::Idle;
-                StatementOutcome::done(CommandTag::Plain(prepared.words[0].to_uppercase()))
+                done(&prepared.words[0].to_uppercase())
             }
             "notice" => {
-                let mut outcome = StatementOutcome::done(CommandTag::Plain("CREATE TABLE".into()));
+                let mut outcome = done("CREATE TABLE");
                 outcome.notices.push(Notice::notice("relation \"t\" already exists, skipping"));
                 outcome
             }
             "deallocate" => {
                 self.deallocated = std::mem::take(&mut self.prepared);
-                StatementOutcome::done(CommandTag::Plain("DEALLOCATE ALL".into()))
+                done("DEALLOCATE ALL")
             }
             "set" => {
                 self.reports.push(("TimeZone", "UTC".into()));
-                StatementOutcome::done(CommandTag::Plain("SET".into()))
+                done("SET")
             }
-            "copyin" => {
-                let mut outcome = StatementOutcome::done(CommandTag::Affected("COPY", 0));
-                outcome.copy_in = Some(Box::new(CopyIn {
-                    relation: ObjectId(1),
-                    columns: vec![0, 1],
-                    exprs: vec![],
-                    numbered: vec![],
-                    options: lines(),
-                }));
-                outcome
-            }
+            "copyin" => copy_in(),
             "copyout" => {
-                let mut outcome = StatementOutcome::rows(
-                    CommandTag::Rows("COPY"),
-                    schema(&["int8", "text"]),
-                    rows(self.shared.clone()).boxed(),
-                );
+                let mut outcome = self.numbered_rows("COPY", count, None);
                 outcome.copy_out = Some(lines());
                 outcome
             }
             "insert" => StatementOutcome::done(CommandTag::Affected("INSERT", count as u64)),
-            "hinted" => StatementOutcome::done(CommandTag::Plain("HINTED".into())),
+            "hinted" => done("HINTED"),
             other => return Err(Error::unsupported(format!("unknown statement {other}"))),
         })
     }
