@@ -3,6 +3,7 @@
 use crate::harness::{TestServer, refused, rows, run, value};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use tokio_postgres::Client;
 
 async fn is_exact(client: &tokio_postgres::Client, view: &str) {
     assert_eq!(
@@ -10,6 +11,143 @@ async fn is_exact(client: &tokio_postgres::Client, view: &str) {
         Vec::<Vec<String>>::new(),
         "{view}"
     );
+}
+
+/// Old rows get the default, new ones too; views keep their columns.
+async fn add_columns(client: &Client, name: &str) {
+    run(
+        client,
+        &format!("ALTER TABLE {name} ADD COLUMN c numeric(10, 2) NOT NULL DEFAULT 1.5, ADD d text"),
+    )
+    .await;
+    run(client, &format!("INSERT INTO {name} (id, b) VALUES (6, 6)")).await;
+    run(client, &format!("INSERT INTO {name} VALUES (7, 'a7', 7, 7, 'd7')")).await;
+    assert_eq!(
+        value(
+            client,
+            &format!(
+                "SELECT string_agg(id || ':' || c || ':' || coalesce(d, '-'), ' ' ORDER BY \
+                     id) FROM {name}"
+            )
+        )
+        .await,
+        "1:1.50:- 2:1.50:- 3:1.50:- 4:1.50:- 5:1.50:- 6:1.50:- 7:7.00:d7"
+    );
+    assert_eq!(
+        rows(client, &format!("SELECT * FROM m_{name} WHERE id = 7")).await,
+        [["7", "a7", "7"]]
+    );
+    assert_eq!(
+        rows(client, &format!("SELECT * FROM v_{name} WHERE id = 7")).await,
+        [["7", "a7", "7", "14"]]
+    );
+    assert_eq!(
+        refused(client, &format!("INSERT INTO {name} (id, b, c) VALUES (8, 8, NULL)")).await.0,
+        "23502"
+    );
+}
+
+async fn rename_and_drop_columns(client: &Client, name: &str) {
+    // A rename frees the old name, and views keep working.
+    run(
+        client,
+        &format!("ALTER TABLE {name} RENAME COLUMN a TO label; ALTER TABLE {name} ADD a int"),
+    )
+    .await;
+    run(client, &format!("UPDATE {name} SET label = label || '!', a = 1 WHERE id = 2")).await;
+    assert_eq!(
+        rows(client, &format!("SELECT a, twice FROM v_{name} WHERE id = 2")).await,
+        [["a2!", "4"]]
+    );
+    is_exact(client, &format!("m_{name}")).await;
+
+    // A column with dependents is dropped only together with them.
+    let (code, message) = refused(client, &format!("ALTER TABLE {name} DROP COLUMN label")).await;
+    assert_eq!((code.as_str(), message.contains("depend")), ("2BP01", true), "{message}");
+    run(client, &format!("ALTER TABLE {name} DROP COLUMN d, DROP COLUMN IF EXISTS nothing")).await;
+    run(
+        client,
+        &format!("INSERT INTO {name} (id, b) VALUES (9, 9); DELETE FROM {name} WHERE id = 1"),
+    )
+    .await;
+    run(client, &format!("ALTER TABLE {name} DROP COLUMN label CASCADE")).await;
+    assert_eq!(
+        value(
+            client,
+            &format!("SELECT count(*) FROM pg_class WHERE relname IN ('m_{name}', 'v_{name}')")
+        )
+        .await,
+        "0"
+    );
+    assert_eq!(
+        rows(client, &format!("SELECT * FROM {name} WHERE id > 6 ORDER BY id")).await,
+        [["7", "7", "7.00", "NULL"], ["9", "9", "1.50", "NULL"]]
+    );
+}
+
+async fn add_computed_columns(client: &Client, name: &str) {
+    run(
+        client,
+        &format!(
+            "CREATE MATERIALIZED VIEW m_{name} AS SELECT b % 2 AS odd, sum(c) AS c, count(a) \
+                 AS n FROM {name} GROUP BY 1"
+        ),
+    )
+    .await;
+    run(client, &format!("ALTER TABLE {name} ADD spare int; ALTER TABLE {name} DROP spare")).await;
+    run(
+        client,
+        &format!(
+            "ALTER TABLE {name} ADD twice int GENERATED ALWAYS AS (b * 2) STORED, ADD n serial"
+        ),
+    )
+    .await;
+    assert_eq!(
+        value(
+            client,
+            &format!(
+                "SELECT sum(twice - b * 2) || ' ' || count(DISTINCT n) - count(*) FROM {name}"
+            )
+        )
+        .await,
+        "0 0"
+    );
+    assert_eq!(refused(client, &format!("ALTER TABLE {name} DROP COLUMN b")).await.0, "2BP01");
+}
+
+async fn change_constraints_and_defaults(client: &Client) {
+    assert_eq!(refused(client, "ALTER TABLE keyed ADD x int NOT NULL").await.0, "23502");
+    assert_eq!(refused(client, "SELECT x FROM keyed").await.0, "42703");
+    assert_eq!(refused(client, "ALTER TABLE keyed ALTER a SET NOT NULL").await.0, "23502");
+    run(
+        client,
+        "UPDATE keyed SET a = 0 WHERE a IS NULL; ALTER TABLE keyed ALTER a SET NOT NULL, ALTER a \
+         SET DEFAULT 5",
+    )
+    .await;
+    assert_eq!(refused(client, "UPDATE keyed SET a = NULL").await.0, "23502");
+    assert_eq!(value(client, "INSERT INTO keyed (id, b) VALUES (10, 1) RETURNING a").await, "5");
+    run(client, "ALTER TABLE keyed ALTER a DROP NOT NULL, ALTER a DROP DEFAULT").await;
+    assert_eq!(value(client, "INSERT INTO keyed (id, b) VALUES (11, 1) RETURNING a").await, "NULL");
+    run(
+        client,
+        "CREATE TABLE short (t varchar(2)); ALTER TABLE short ALTER t TYPE varchar(4); INSERT \
+         INTO short VALUES ('1234')",
+    )
+    .await;
+    for (statement, code) in [
+        ("ALTER TABLE keyed ADD a int", "42701"),
+        ("ALTER TABLE keyed ADD _row_id int", "42P16"),
+        ("ALTER TABLE keyed DROP COLUMN nothing", "42703"),
+        ("ALTER TABLE keyed RENAME a TO b", "42701"),
+        ("ALTER TABLE keyed ALTER a TYPE text", "0A000"),
+        ("ALTER TABLE keyed ALTER twice SET DEFAULT 1", "42601"),
+        ("ALTER TABLE m_keyed ADD x int", "42809"),
+        ("ALTER TABLE short ALTER t TYPE varchar(3)", "22001"),
+        ("ALTER TABLE nothing ADD x int", "42P01"),
+    ] {
+        assert_eq!(refused(client, statement).await.0, code, "{statement}");
+    }
 }
 
 #[tokio::test]
@@ -34,107 +172,9 @@ async fn columns_are_added_and_dropped() {
             &format!("CREATE VIEW v_{name} AS SELECT t.*, t.id * 2 AS twice FROM {name} t"),
         )
         .await;
-
-        // Old rows get the default, new ones too; views keep their columns.
-        run(
-            &client,
-            &format!(
-                "ALTER TABLE {name} ADD COLUMN c numeric(10, 2) NOT NULL DEFAULT 1.5, ADD d text"
-            ),
-        )
-        .await;
-        run(&client, &format!("INSERT INTO {name} (id, b) VALUES (6, 6)")).await;
-        run(&client, &format!("INSERT INTO {name} VALUES (7, 'a7', 7, 7, 'd7')")).await;
-        assert_eq!(
-            value(
-                &client,
-                &format!(
-                    "SELECT string_agg(id || ':' || c || ':' || coalesce(d, '-'), ' ' ORDER BY \
-                     id) FROM {name}"
-                )
-            )
-            .await,
-            "1:1.50:- 2:1.50:- 3:1.50:- 4:1.50:- 5:1.50:- 6:1.50:- 7:7.00:d7"
-        );
-        assert_eq!(
-            rows(&client, &format!("SELECT * FROM m_{name} WHERE id = 7")).await,
-            [["7", "a7", "7"]]
-        );
-        assert_eq!(
-            rows(&client, &format!("SELECT * FROM v_{name} WHERE id = 7")).await,
-            [["7", "a7", "7", "14"]]
-        );
-        assert_eq!(
-            refused(&client, &format!("INSERT INTO {name} (id, b, c) VALUES (8, 8, NULL)")).await.0,
-            "23502"
-        );
-
-        // A rename frees the old name, and views keep working.
-        run(
-            &client,
-            &format!("ALTER TABLE {name} RENAME COLUMN a TO label; ALTER TABLE {name} ADD a int"),
-        )
-        .await;
-        run(&client, &format!("UPDATE {name} SET label = label || '!', a = 1 WHERE id = 2")).await;
-        assert_eq!(
-            rows(&client, &format!("SELECT a, twice FROM v_{name} WHERE id = 2")).await,
-            [["a2!", "4"]]
-        );
-        is_exact(&client, &format!("m_{name}")).await;
-
-        // A column with dependents is dropped only together with them.
-        let (code, message) =
-            refused(&client, &format!("ALTER TABLE {name} DROP COLUMN label")).await;
-        assert_eq!((code.as_str(), message.contains("depend")), ("2BP01", true), "{message}");
-        run(&client, &format!("ALTER TABLE {name} DROP COLUMN d, DROP COLUMN IF EXISTS nothing"))
-            .await;
-        run(
-            &client,
-            &format!("INSERT INTO {name} (id, b) VALUES (9, 9); DELETE FROM {name} WHERE id = 1"),
-        )
-        .await;
-        run(&client, &format!("ALTER TABLE {name} DROP COLUMN label CASCADE")).await;
-        assert_eq!(
-            value(
-                &client,
-                &format!("SELECT count(*) FROM pg_class WHERE relname IN ('m_{name}', 'v_{name}')")
-            )
-            .await,
-            "0"
-        );
-        assert_eq!(
-            rows(&client, &format!("SELECT * FROM {name} WHERE id > 6 ORDER BY id")).await,
-            [["7", "7", "7.00", "NULL"], ["9", "9", "1.50", "NULL"]]
-        );
-
-        run(
-            &client,
-            &format!(
-                "CREATE MATERIALIZED VIEW m_{name} AS SELECT b % 2 AS odd, sum(c) AS c, count(a) \
-                 AS n FROM {name} GROUP BY 1"
-            ),
-        )
-        .await;
-        run(&client, &format!("ALTER TABLE {name} ADD spare int; ALTER TABLE {name} DROP spare"))
-            .await;
-        run(
-            &client,
-            &format!(
-                "ALTER TABLE {name} ADD twice int GENERATED ALWAYS AS (b * 2) STORED, ADD n serial"
-            ),
-        )
-        .await;
-        assert_eq!(
-            value(
-                &client,
-                &format!(
-                    "SELECT sum(twice - b * 2) || ' ' || count(DISTINCT n) - count(*) FROM {name}"
-                )
-            )
-            .await,
-            "0 0"
-        );
-        assert_eq!(refused(&client, &format!("ALTER TABLE {name} DROP COLUMN b")).await.0, "2BP01");
+        add_columns(&client, name).await;
+        rename_and_drop_columns(&client, name).await;
+        add_computed_columns(&client, name).await;
     }
 
     run(
@@ -147,43 +187,7 @@ async fn columns_are_added_and_dropped() {
         rows(&client, "SELECT m.\"Id\", count(*) FROM \"Mixed\" m GROUP BY 1").await,
         [["1", "1"]]
     );
-
-    // Constraints and defaults.
-    assert_eq!(refused(&client, "ALTER TABLE keyed ADD x int NOT NULL").await.0, "23502");
-    assert_eq!(refused(&client, "SELECT x FROM keyed").await.0, "42703");
-    assert_eq!(refused(&client, "ALTER TABLE keyed ALTER a SET NOT NULL").await.0, "23502");
-    run(
-        &client,
-        "UPDATE keyed SET a = 0 WHERE a IS NULL; ALTER TABLE keyed ALTER a SET NOT NULL, ALTER a \
-         SET DEFAULT 5",
-    )
-    .await;
-    assert_eq!(refused(&client, "UPDATE keyed SET a = NULL").await.0, "23502");
-    assert_eq!(value(&client, "INSERT INTO keyed (id, b) VALUES (10, 1) RETURNING a").await, "5");
-    run(&client, "ALTER TABLE keyed ALTER a DROP NOT NULL, ALTER a DROP DEFAULT").await;
-    assert_eq!(
-        value(&client, "INSERT INTO keyed (id, b) VALUES (11, 1) RETURNING a").await,
-        "NULL"
-    );
-    run(
-        &client,
-        "CREATE TABLE short (t varchar(2)); ALTER TABLE short ALTER t TYPE varchar(4); INSERT \
-         INTO short VALUES ('1234')",
-    )
-    .await;
-    for (statement, code) in [
-        ("ALTER TABLE keyed ADD a int", "42701"),
-        ("ALTER TABLE keyed ADD _row_id int", "42P16"),
-        ("ALTER TABLE keyed DROP COLUMN nothing", "42703"),
-        ("ALTER TABLE keyed RENAME a TO b", "42701"),
-        ("ALTER TABLE keyed ALTER a TYPE text", "0A000"),
-        ("ALTER TABLE keyed ALTER twice SET DEFAULT 1", "42601"),
-        ("ALTER TABLE m_keyed ADD x int", "42809"),
-        ("ALTER TABLE short ALTER t TYPE varchar(3)", "22001"),
-        ("ALTER TABLE nothing ADD x int", "42P01"),
-    ] {
-        assert_eq!(refused(&client, statement).await.0, code, "{statement}");
-    }
+    change_constraints_and_defaults(&client).await;
 
     // The changes survive a crash and a compaction.
     let all = "SELECT * FROM keyed ORDER BY id";

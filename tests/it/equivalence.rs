@@ -56,6 +56,130 @@ impl RestartableServer {
     }
 }
 
+/// Runs the statements of one seed.
+#[derive(Clone, Copy)]
+struct SeedRun<'a> {
+    seed: u64,
+    reference: Option<&'a Client>,
+    trace: bool,
+}
+
+impl SeedRun<'_> {
+    async fn execute(self, client: &Client, sql: &str) -> Result<(), String> {
+        let SeedRun { seed, trace, .. } = self;
+        if trace {
+            println!("{sql};");
+        }
+        client
+            .batch_execute(sql)
+            .await
+            .map_err(|e| format!("seed {seed}: {sql}\n{}", error_text(&e)))
+    }
+
+    /// Runs a statement on PostgreSQL, if there is one.
+    async fn also(self, sql: &str) -> Result<(), String> {
+        let SeedRun { seed, reference, .. } = self;
+        match reference {
+            Some(client) => client
+                .batch_execute(sql)
+                .await
+                .map_err(|e| format!("seed {seed}: PostgreSQL refuses {sql}\n{}", error_text(&e))),
+            None => Ok(()),
+        }
+    }
+
+    /// Compares a view with its query, here and on PostgreSQL.
+    async fn compare(self, client: &Client, view: &RandomView, step: usize) -> Result<(), String> {
+        let SeedRun { seed, reference, .. } = self;
+        let sorted = async |sql: &str| {
+            let mut all = rows(client, sql).await;
+            all.sort();
+            all
+        };
+        let incremental = sorted(&format!("SELECT * FROM {}", view.name)).await;
+        let batch = sorted(&view.query).await;
+        // Sums of doubles may differ in their last digits.
+        if incremental != batch
+            && normalize_numbers(incremental.clone()) != normalize_numbers(batch.clone())
+        {
+            let missing: Vec<_> =
+                batch.iter().filter(|r| !incremental.contains(r)).take(5).collect();
+            let extra: Vec<_> = incremental.iter().filter(|r| !batch.contains(r)).take(5).collect();
+            return Err(format!(
+                "seed {seed}, step {step}: {} AS {}\nview has {} rows, batch {}; missing \
+                     {missing:?}, wrong {extra:?}",
+                view.name,
+                view.query,
+                incremental.len(),
+                batch.len()
+            ));
+        }
+        if let Some(reference) = reference {
+            let theirs = normalize_numbers(rows(reference, &view.query).await);
+            let ours = normalize_numbers(batch);
+            if ours != theirs {
+                let missing: Vec<_> = theirs.iter().filter(|r| !ours.contains(r)).take(5).collect();
+                let extra: Vec<_> = ours.iter().filter(|r| !theirs.contains(r)).take(5).collect();
+                return Err(format!(
+                    "seed {seed}, step {step}: {} AS {}\nPostgreSQL has {} rows, we {}; \
+                         missing {missing:?}, wrong {extra:?}",
+                    view.name,
+                    view.query,
+                    theirs.len(),
+                    ours.len()
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// A sort above the query gives the order that it gives above the stored rows.
+    async fn compare_orders(
+        self,
+        client: &Client,
+        generator: &mut ViewGenerator,
+        views: &[RandomView],
+    ) -> Result<(), String> {
+        let SeedRun { seed, reference, .. } = self;
+        for view in views {
+            let Some((shown, keys)) = generator.sort_keys(view) else { continue };
+            let sql = format!("SELECT {shown} FROM ({}) q ORDER BY {keys}", view.query);
+            let computed = rows(client, &sql).await;
+            let expected = rows(
+                reference.unwrap_or(client),
+                &format!("SELECT {shown} FROM {} ORDER BY {keys}", view.name),
+            )
+            .await;
+            if computed != expected {
+                return Err(format!("seed {seed}: {sql}\ngives {computed:?}\nnot {expected:?}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Rules that only make a query faster change nothing.
+    async fn compare_optimizers(
+        self,
+        client: &Client,
+        second: &Client,
+        views: &[RandomView],
+    ) -> Result<(), String> {
+        let seed = self.seed;
+        self.execute(second, "SET eddy_optimizer = off").await?;
+        for view in views {
+            let fast = normalize_numbers(rows(client, &view.query).await);
+            let plain = normalize_numbers(rows(second, &view.query).await);
+            if fast != plain {
+                return Err(format!(
+                    "seed {seed}: {}\noptimised {fast:?}\nplain {plain:?}",
+                    view.query
+                ));
+            }
+        }
+        self.execute(second, "RESET eddy_optimizer").await
+    }
+}
+
 /// Returns the number of comparisons, or the first difference.
 async fn one_seed(
     instance: &mut RestartableServer,
@@ -64,25 +188,10 @@ async fn one_seed(
     trace: bool,
 ) -> Result<usize, String> {
     let mut generator = ViewGenerator::new(seed);
-    let execute = async |client: &Client, sql: &str| {
-        if trace {
-            println!("{sql};");
-        }
-        client
-            .batch_execute(sql)
-            .await
-            .map_err(|e| format!("seed {seed}: {sql}\n{}", error_text(&e)))
-    };
-    let also = async |sql: &str| match reference {
-        Some(client) => client
-            .batch_execute(sql)
-            .await
-            .map_err(|e| format!("seed {seed}: PostgreSQL refuses {sql}\n{}", error_text(&e))),
-        None => Ok(()),
-    };
+    let run = SeedRun { seed, reference, trace };
     for sql in generator.tables() {
-        execute(instance.clients().0, &sql).await?;
-        also(&sql).await?;
+        run.execute(instance.clients().0, &sql).await?;
+        run.also(&sql).await?;
     }
     let mut views: Vec<RandomView> = Vec::new();
     let mut compared = 0;
@@ -97,20 +206,20 @@ async fn one_seed(
             let (first, second) = instance.clients();
             let change = async {
                 for change in &meanwhile {
-                    execute(second, &change.sql).await?;
-                    also(&change.postgres.join("; ")).await?;
+                    run.execute(second, &change.sql).await?;
+                    run.also(&change.postgres.join("; ")).await?;
                 }
                 Ok::<_, String>(())
             };
-            let (created, changed) = tokio::join!(execute(first, &create), change);
+            let (created, changed) = tokio::join!(run.execute(first, &create), change);
             created?;
             changed?;
-            also(&format!("CREATE VIEW {} AS {}", view.name, view.query)).await?;
+            run.also(&format!("CREATE VIEW {} AS {}", view.name, view.query)).await?;
             views.push(view);
         }
         for change in generator.changes() {
-            execute(instance.clients().0, &change.sql).await?;
-            also(&change.postgres.join("; ")).await?;
+            run.execute(instance.clients().0, &change.sql).await?;
+            run.also(&change.postgres.join("; ")).await?;
         }
         if generator.chance(RESTART_PERCENT) {
             if trace {
@@ -120,87 +229,19 @@ async fn one_seed(
         }
         let client = instance.clients().0;
         for view in &views {
-            let sorted = async |sql: &str| {
-                let mut all = rows(client, sql).await;
-                all.sort();
-                all
-            };
-            let incremental = sorted(&format!("SELECT * FROM {}", view.name)).await;
-            let batch = sorted(&view.query).await;
-            // Sums of doubles may differ in their last digits.
-            if incremental != batch
-                && normalize_numbers(incremental.clone()) != normalize_numbers(batch.clone())
-            {
-                let missing: Vec<_> =
-                    batch.iter().filter(|r| !incremental.contains(r)).take(5).collect();
-                let extra: Vec<_> =
-                    incremental.iter().filter(|r| !batch.contains(r)).take(5).collect();
-                return Err(format!(
-                    "seed {seed}, step {step}: {} AS {}\nview has {} rows, batch {}; missing \
-                     {missing:?}, wrong {extra:?}",
-                    view.name,
-                    view.query,
-                    incremental.len(),
-                    batch.len()
-                ));
-            }
-            if let Some(reference) = reference {
-                let theirs = normalize_numbers(rows(reference, &view.query).await);
-                let ours = normalize_numbers(batch);
-                if ours != theirs {
-                    let missing: Vec<_> =
-                        theirs.iter().filter(|r| !ours.contains(r)).take(5).collect();
-                    let extra: Vec<_> =
-                        ours.iter().filter(|r| !theirs.contains(r)).take(5).collect();
-                    return Err(format!(
-                        "seed {seed}, step {step}: {} AS {}\nPostgreSQL has {} rows, we {}; \
-                         missing {missing:?}, wrong {extra:?}",
-                        view.name,
-                        view.query,
-                        theirs.len(),
-                        ours.len()
-                    ));
-                }
-            }
+            run.compare(client, view, step).await?;
             compared += 1;
         }
     }
     let (client, second) = instance.clients();
-    // A sort above the query gives the order that it gives above the stored rows.
-    for view in &views {
-        let Some((shown, keys)) = generator.sort_keys(view) else { continue };
-        let sql = format!("SELECT {shown} FROM ({}) q ORDER BY {keys}", view.query);
-        let computed = rows(client, &sql).await;
-        let expected = rows(
-            reference.unwrap_or(client),
-            &format!("SELECT {shown} FROM {} ORDER BY {keys}", view.name),
-        )
-        .await;
-        if computed != expected {
-            return Err(format!("seed {seed}: {sql}\ngives {computed:?}\nnot {expected:?}"));
-        }
-    }
-    // Rules that only make a query faster change nothing.
-    execute(second, "SET eddy_optimizer = off").await?;
-    for view in &views {
-        let (fast, plain) = (
-            normalize_numbers(rows(client, &view.query).await),
-            normalize_numbers(rows(second, &view.query).await),
-        );
-        if fast != plain {
-            return Err(format!(
-                "seed {seed}: {}\noptimised {fast:?}\nplain {plain:?}",
-                view.query
-            ));
-        }
-    }
-    execute(second, "RESET eddy_optimizer").await?;
+    run.compare_orders(client, &mut generator, &views).await?;
+    run.compare_optimizers(client, second, &views).await?;
     for name in views.iter().rev().map(|v| &v.name) {
-        execute(instance.clients().0, &format!("DROP MATERIALIZED VIEW {name}")).await?;
+        run.execute(instance.clients().0, &format!("DROP MATERIALIZED VIEW {name}")).await?;
     }
     for sql in generator.drops() {
-        execute(instance.clients().0, &sql).await?;
-        also(&format!("{sql} CASCADE")).await?;
+        run.execute(instance.clients().0, &sql).await?;
+        run.also(&format!("{sql} CASCADE")).await?;
     }
     Ok(compared)
 }

@@ -70,6 +70,135 @@ const KNOWN_SIGNATURES: [&str; 5] = [
     "interval IS DISTINCT FROM time",
 ];
 
+const INT8_SAMPLES: &[&str] = &[
+    "0::int8",
+    "1::int8",
+    "(-1)::int8",
+    "3::int8",
+    "12::int8",
+    "9223372036854775807",
+    "(-9223372036854775808)",
+];
+
+const FLOAT4_SAMPLES: &[&str] = &[
+    "0::float4",
+    "1.5::float4",
+    "(-2.25)::float4",
+    "1e6::float4",
+    "'NaN'::float4",
+    "'Infinity'::float4",
+];
+
+const FLOAT8_SAMPLES: &[&str] = &[
+    "0::float8",
+    "1::float8",
+    "(-1)::float8",
+    "0.5::float8",
+    "2.5::float8",
+    "(-2.5)::float8",
+    "1e-10::float8",
+    "123456.789::float8",
+    "1e300::float8",
+    "'NaN'::float8",
+    "'Infinity'::float8",
+    "'-Infinity'::float8",
+    "45::float8",
+    "60::float8",
+];
+
+const NUMERIC_SAMPLES: &[&str] = &[
+    "0.0",
+    "1.0",
+    "-1.0",
+    "0.5",
+    "2.5",
+    "-2.567",
+    "3.14159",
+    "12345.678",
+    "-0.001",
+    "100.0",
+    "99999999999.99",
+    "2::numeric",
+    "7::numeric",
+];
+
+const TEXT_SAMPLES: &[&str] = &[
+    "''",
+    "'a'",
+    "'abc'",
+    "'Hello World'",
+    "'  padded '",
+    "'日本語 é'",
+    "'a,b,,c'",
+    "'123'",
+    "'%b_'",
+    "'a.c'",
+    "'x'",
+    "'b'",
+    "'FM999.99'",
+    "'YYYY-MM-DD'",
+    "'g'",
+    "'1'",
+    "'0'",
+    "'hex'",
+];
+
+const TIMESTAMP_SAMPLES: &[&str] = &[
+    "timestamp '2024-02-29 13:45:30.123456'",
+    "timestamp '1999-12-31 23:59:59'",
+    "timestamp '0044-03-15 BC'",
+    "timestamp '2024-07-01'",
+];
+
+const TIMESTAMPTZ_SAMPLES: &[&str] = &[
+    "timestamptz '2024-02-29 13:45:30.123456+00'",
+    "timestamptz '1970-01-01 00:00+00'",
+    "timestamptz '2024-07-01 12:00+02'",
+];
+
+const INTERVAL_SAMPLES: &[&str] = &[
+    "interval '0'",
+    "interval '1 day'",
+    "interval '1 year 2 mons 3 days 04:05:06.789'",
+    "interval '-40 days 30:00'",
+    "interval '15 minutes'",
+    "interval '-1 mons +3 days'",
+];
+
+const INET_SAMPLES: &[&str] = &[
+    "'10.1.2.3'::inet",
+    "'10.1.2.3/12'::inet",
+    "'0.0.0.0/0'::inet",
+    "'255.255.255.255'::inet",
+    "'2001:db8::7/64'::inet",
+];
+
+const UUID_SAMPLES: &[&str] = &[
+    "'a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11'::uuid",
+    "'00000000-0000-0000-0000-000000000000'::uuid",
+];
+
+const JSONB_SAMPLES: &[&str] = &[
+    "'{\"a\": 1, \"b\": [1, 2.50, {\"c\": null}], \"x\": \"y\"}'::jsonb",
+    "'[1, \"a\", null, [2]]'::jsonb",
+    "'{}'::jsonb",
+    "'[]'::jsonb",
+    "'null'::jsonb",
+    "'\"a\"'::jsonb",
+    "'12.50'::jsonb",
+    "'true'::jsonb",
+];
+
+const JSONTEXT_SAMPLES: &[&str] = &[
+    "'{\"b\":  [1, 2.50], \"a\": 1, \"a\": null}'::json",
+    "'[1,\"a\", [2]]'::json",
+    "'null'::json",
+    "' 12.50'::json",
+];
+
+const TEXT_ARRAY_SAMPLES: &[&str] =
+    &["array['a', 'b']", "'{}'::text[]", "array['b', NULL, 'c']", "array['0', '-1']", "array['a']"];
+
 /// Constants of a type, edges first.
 fn samples(of: ArgType) -> &'static [&'static str] {
     match of {
@@ -80,139 +209,31 @@ fn samples(of: ArgType) -> &'static [&'static str] {
         ArgType::Int4 => {
             &["0", "1", "-1", "2", "3", "-3", "5", "10", "64", "100", "2147483647", "(-2147483648)"]
         }
-        ArgType::Int8 => &[
-            "0::int8",
-            "1::int8",
-            "(-1)::int8",
-            "3::int8",
-            "12::int8",
-            "9223372036854775807",
-            "(-9223372036854775808)",
-        ],
-        ArgType::Float4 => &[
-            "0::float4",
-            "1.5::float4",
-            "(-2.25)::float4",
-            "1e6::float4",
-            "'NaN'::float4",
-            "'Infinity'::float4",
-        ],
-        ArgType::Float8 => &[
-            "0::float8",
-            "1::float8",
-            "(-1)::float8",
-            "0.5::float8",
-            "2.5::float8",
-            "(-2.5)::float8",
-            "1e-10::float8",
-            "123456.789::float8",
-            "1e300::float8",
-            "'NaN'::float8",
-            "'Infinity'::float8",
-            "'-Infinity'::float8",
-            "45::float8",
-            "60::float8",
-        ],
-        ArgType::Numeric | ArgType::LegacyNumeric | ArgType::Decimal => &[
-            "0.0",
-            "1.0",
-            "-1.0",
-            "0.5",
-            "2.5",
-            "-2.567",
-            "3.14159",
-            "12345.678",
-            "-0.001",
-            "100.0",
-            "99999999999.99",
-            "2::numeric",
-            "7::numeric",
-        ],
-        ArgType::Text => &[
-            "''",
-            "'a'",
-            "'abc'",
-            "'Hello World'",
-            "'  padded '",
-            "'日本語 é'",
-            "'a,b,,c'",
-            "'123'",
-            "'%b_'",
-            "'a.c'",
-            "'x'",
-            "'b'",
-            "'FM999.99'",
-            "'YYYY-MM-DD'",
-            "'g'",
-            "'1'",
-            "'0'",
-            "'hex'",
-        ],
+        ArgType::Int8 => INT8_SAMPLES,
+        ArgType::Float4 => FLOAT4_SAMPLES,
+        ArgType::Float8 => FLOAT8_SAMPLES,
+        ArgType::Numeric | ArgType::LegacyNumeric | ArgType::Decimal => NUMERIC_SAMPLES,
+        ArgType::Text => TEXT_SAMPLES,
         ArgType::Bytea => &["'\\x'::bytea", "'\\x00ff10'::bytea", "'abc'::bytea", "'\\x61'::bytea"],
         ArgType::Date => {
             &["date '2024-02-29'", "date '1999-12-31'", "date '0044-03-15 BC'", "date 'infinity'"]
         }
         ArgType::Time => &["time '00:00'", "time '13:45:30.5'", "time '23:59:59.999999'"],
-        ArgType::Timestamp => &[
-            "timestamp '2024-02-29 13:45:30.123456'",
-            "timestamp '1999-12-31 23:59:59'",
-            "timestamp '0044-03-15 BC'",
-            "timestamp '2024-07-01'",
-        ],
-        ArgType::Timestamptz => &[
-            "timestamptz '2024-02-29 13:45:30.123456+00'",
-            "timestamptz '1970-01-01 00:00+00'",
-            "timestamptz '2024-07-01 12:00+02'",
-        ],
-        ArgType::Interval => &[
-            "interval '0'",
-            "interval '1 day'",
-            "interval '1 year 2 mons 3 days 04:05:06.789'",
-            "interval '-40 days 30:00'",
-            "interval '15 minutes'",
-            "interval '-1 mons +3 days'",
-        ],
-        ArgType::Inet => &[
-            "'10.1.2.3'::inet",
-            "'10.1.2.3/12'::inet",
-            "'0.0.0.0/0'::inet",
-            "'255.255.255.255'::inet",
-            "'2001:db8::7/64'::inet",
-        ],
+        ArgType::Timestamp => TIMESTAMP_SAMPLES,
+        ArgType::Timestamptz => TIMESTAMPTZ_SAMPLES,
+        ArgType::Interval => INTERVAL_SAMPLES,
+        ArgType::Inet => INET_SAMPLES,
         ArgType::Cidr => {
             &["'10/8'::cidr", "'192.168.1.128/25'::cidr", "'0/0'::cidr", "'2001:db8::/32'::cidr"]
         }
-        ArgType::Uuid => &[
-            "'a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11'::uuid",
-            "'00000000-0000-0000-0000-000000000000'::uuid",
-        ],
-        ArgType::Jsonb => &[
-            "'{\"a\": 1, \"b\": [1, 2.50, {\"c\": null}], \"x\": \"y\"}'::jsonb",
-            "'[1, \"a\", null, [2]]'::jsonb",
-            "'{}'::jsonb",
-            "'[]'::jsonb",
-            "'null'::jsonb",
-            "'\"a\"'::jsonb",
-            "'12.50'::jsonb",
-            "'true'::jsonb",
-        ],
-        ArgType::JsonText => &[
-            "'{\"b\":  [1, 2.50], \"a\": 1, \"a\": null}'::json",
-            "'[1,\"a\", [2]]'::json",
-            "'null'::json",
-            "' 12.50'::json",
-        ],
+        ArgType::Uuid => UUID_SAMPLES,
+        ArgType::Jsonb => JSONB_SAMPLES,
+        ArgType::JsonText => JSONTEXT_SAMPLES,
         ArgType::TimeTz => &["timetz '00:00+00'", "timetz '13:45:30.5-03:30'"],
         ArgType::AnyRange => {
             &["'[1,3)'::int4range", "'[3,)'::int4range", "'(,2]'::int4range", "'empty'::int4range"]
         }
-        ArgType::List(ArgType::Text) => &[
-            "array['a', 'b']",
-            "'{}'::text[]",
-            "array['b', NULL, 'c']",
-            "array['0', '-1']",
-            "array['a']",
-        ],
+        ArgType::List(ArgType::Text) => TEXT_ARRAY_SAMPLES,
         ArgType::List(_) => &["array[1, 2]", "array[3]", "'{}'::int[]"],
         ArgType::Vector | ArgType::HalfVector => {
             unreachable!("tests/models compares vectors with pgvector")

@@ -43,42 +43,60 @@ fn after(kind: RelationKind) -> Option<RelationKind> {
     }
 }
 
+fn of_table() -> Row {
+    (
+        "TABLE s.t",
+        vec![
+            ("SELECT * FROM s.t", Rights(&[Select])),
+            ("SELECT * FROM s.t WHERE k = 1", Rights(&[Select])),
+            ("SELECT 1 WHERE EXISTS (SELECT 1 FROM s.t)", Rights(&[Select])),
+            ("WITH x AS (SELECT * FROM s.t) SELECT * FROM x", Rights(&[Select])),
+            ("TABLE s.t", Rights(&[Select])),
+            ("EXPLAIN SELECT * FROM s.t", Rights(&[Select])),
+            ("EXPLAIN ANALYZE SELECT * FROM s.t", Rights(&[Select])),
+            ("EXPLAIN CREATE MATERIALIZED VIEW w.x AS SELECT * FROM s.t", Rights(&[Select])),
+            ("SELECT * FROM s.t FOR SYSTEM_TIME AS OF NOW()", Rights(&[Select])),
+            ("SUBSCRIBE TO s.t UP TO 1", Rights(&[Select])),
+            ("SELECT * FROM s.t FOR UPDATE", Rights(&[Select, Update])),
+            ("INSERT INTO s.t SELECT 1, 1 WHERE false", Rights(&[Insert])),
+            ("INSERT INTO s.t SELECT 1, 1 WHERE false RETURNING k", Rights(&[Insert, Select])),
+            (
+                "INSERT INTO s.t VALUES (1, 1) ON CONFLICT (k) DO UPDATE SET v = excluded.v",
+                Rights(&[Insert, Update, Select]),
+            ),
+            ("INSERT INTO w.open SELECT k FROM s.t WHERE false", Rights(&[Select])),
+            ("UPDATE s.t SET v = 1 WHERE k = 0", Rights(&[Update, Select])),
+            ("UPDATE w.open SET k = 1 WHERE k IN (SELECT -1 FROM s.t)", Rights(&[Select])),
+            ("DELETE FROM s.t WHERE k = 0", Rights(&[Delete, Select])),
+            ("DELETE FROM s.empty", Rights(&[])),
+            ("COMMENT ON TABLE s.t IS NULL", Owner),
+            ("COMMENT ON COLUMN s.t.v IS NULL", Owner),
+            ("ALTER TABLE s.t ALTER COLUMN v DROP DEFAULT", Owner),
+            ("ALTER TABLE s.t OWNER TO olga", Owner),
+            ("GRANT SELECT ON s.t TO olga", Owner),
+            ("REVOKE SELECT ON s.t FROM olga", Owner),
+            ("DROP TABLE s.t", Owner),
+        ],
+    )
+}
+
+fn of_materialized_view() -> Row {
+    (
+        "MATERIALIZED VIEW s.m",
+        vec![
+            ("SELECT * FROM s.m", Rights(&[Select])),
+            ("SELECT * FROM s.m WHERE k = 1", Rights(&[Select])),
+            ("VERIFY MATERIALIZED VIEW s.m", Rights(&[Select])),
+            ("COPY (SELECT * FROM s.m WHERE false) TO STDOUT", Rights(&[Select])),
+            ("COMMENT ON MATERIALIZED VIEW s.m IS NULL", Owner),
+            ("DROP MATERIALIZED VIEW s.m", Owner),
+        ],
+    )
+}
+
 fn of_relation(kind: RelationKind) -> Row {
     match kind {
-        RelationKind::Table => (
-            "TABLE s.t",
-            vec![
-                ("SELECT * FROM s.t", Rights(&[Select])),
-                ("SELECT * FROM s.t WHERE k = 1", Rights(&[Select])),
-                ("SELECT 1 WHERE EXISTS (SELECT 1 FROM s.t)", Rights(&[Select])),
-                ("WITH x AS (SELECT * FROM s.t) SELECT * FROM x", Rights(&[Select])),
-                ("TABLE s.t", Rights(&[Select])),
-                ("EXPLAIN SELECT * FROM s.t", Rights(&[Select])),
-                ("EXPLAIN ANALYZE SELECT * FROM s.t", Rights(&[Select])),
-                ("EXPLAIN CREATE MATERIALIZED VIEW w.x AS SELECT * FROM s.t", Rights(&[Select])),
-                ("SELECT * FROM s.t FOR SYSTEM_TIME AS OF NOW()", Rights(&[Select])),
-                ("SUBSCRIBE TO s.t UP TO 1", Rights(&[Select])),
-                ("SELECT * FROM s.t FOR UPDATE", Rights(&[Select, Update])),
-                ("INSERT INTO s.t SELECT 1, 1 WHERE false", Rights(&[Insert])),
-                ("INSERT INTO s.t SELECT 1, 1 WHERE false RETURNING k", Rights(&[Insert, Select])),
-                (
-                    "INSERT INTO s.t VALUES (1, 1) ON CONFLICT (k) DO UPDATE SET v = excluded.v",
-                    Rights(&[Insert, Update, Select]),
-                ),
-                ("INSERT INTO w.open SELECT k FROM s.t WHERE false", Rights(&[Select])),
-                ("UPDATE s.t SET v = 1 WHERE k = 0", Rights(&[Update, Select])),
-                ("UPDATE w.open SET k = 1 WHERE k IN (SELECT -1 FROM s.t)", Rights(&[Select])),
-                ("DELETE FROM s.t WHERE k = 0", Rights(&[Delete, Select])),
-                ("DELETE FROM s.empty", Rights(&[])),
-                ("COMMENT ON TABLE s.t IS NULL", Owner),
-                ("COMMENT ON COLUMN s.t.v IS NULL", Owner),
-                ("ALTER TABLE s.t ALTER COLUMN v DROP DEFAULT", Owner),
-                ("ALTER TABLE s.t OWNER TO olga", Owner),
-                ("GRANT SELECT ON s.t TO olga", Owner),
-                ("REVOKE SELECT ON s.t FROM olga", Owner),
-                ("DROP TABLE s.t", Owner),
-            ],
-        ),
+        RelationKind::Table => of_table(),
         RelationKind::View => (
             "VIEW s.v",
             vec![
@@ -88,17 +106,7 @@ fn of_relation(kind: RelationKind) -> Row {
                 ("DROP VIEW s.v", Owner),
             ],
         ),
-        RelationKind::MaterializedView => (
-            "MATERIALIZED VIEW s.m",
-            vec![
-                ("SELECT * FROM s.m", Rights(&[Select])),
-                ("SELECT * FROM s.m WHERE k = 1", Rights(&[Select])),
-                ("VERIFY MATERIALIZED VIEW s.m", Rights(&[Select])),
-                ("COPY (SELECT * FROM s.m WHERE false) TO STDOUT", Rights(&[Select])),
-                ("COMMENT ON MATERIALIZED VIEW s.m IS NULL", Owner),
-                ("DROP MATERIALIZED VIEW s.m", Owner),
-            ],
-        ),
+        RelationKind::MaterializedView => of_materialized_view(),
         RelationKind::Source => (
             "SOURCE s.src",
             vec![

@@ -7,6 +7,7 @@ use crate::harness::{TestServer, refused, rows, run, until};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
+use tokio_postgres::Client;
 
 const ROW: &str = r#"{"type":"record","name":"Value","namespace":"t","fields":[{"name":"id","type":"long"},{"name":"name","type":["null","string"]},{"name":"amount","type":"long"}]}"#;
 const KEY: &str = r#"{"type":"record","name":"Key","fields":[{"name":"id","type":"long"}]}"#;
@@ -102,6 +103,53 @@ fn history(
     messages
 }
 
+/// Creates the tables `json` and `avro` on topics of those names, and a view of both.
+async fn create_tables(client: &Client, broker: &KafkaBroker, registry: &MockSchemaRegistry) {
+    run(client, "CREATE SECRET registry_password AS 'password'").await;
+    run(
+        client,
+        &format!(
+            "CREATE CONNECTION kafka WITH (properties.bootstrap.server = '127.0.0.1:{}')",
+            broker.port
+        ),
+    )
+    .await;
+    broker.create_topic("json").await;
+    broker.create_topic("avro").await;
+    let with =
+        |topic: &str| format!("WITH (connector = 'kafka', connection = kafka, topic = '{topic}')");
+    let (state, message) = refused(
+        client,
+        &format!("CREATE SOURCE s (id BIGINT) {} FORMAT DEBEZIUM ENCODE JSON", with("json")),
+    )
+    .await;
+    assert!(state == "42P16" && message.contains("PRIMARY KEY"), "{state} {message}");
+    let columns = "(id BIGINT PRIMARY KEY, name VARCHAR, amount BIGINT)";
+    run(
+        client,
+        &format!("CREATE TABLE json {columns} {} FORMAT DEBEZIUM ENCODE JSON", with("json")),
+    )
+    .await;
+    let avro = |password: &str| {
+        format!(
+            "CREATE TABLE avro (*, PRIMARY KEY (id)) {} FORMAT DEBEZIUM ENCODE AVRO \
+             (schema.registry = '{}', schema.registry.username = 'user', schema.registry.password \
+             = {password})",
+            with("avro"),
+            registry.url
+        )
+    };
+    let (state, message) = refused(client, &avro("'wrong'")).await;
+    assert!(state == "08001" && message.contains("who are you?"), "{state} {message}");
+    run(client, &avro("SECRET registry_password")).await;
+    run(
+        client,
+        "CREATE MATERIALIZED VIEW sums AS SELECT a.name, sum(a.amount + j.amount) AS s FROM avro \
+         a JOIN json j ON a.id = j.id GROUP BY a.name",
+    )
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_changelog_topic_reproduces_its_table() {
     let broker = KafkaBroker::start();
@@ -115,49 +163,7 @@ async fn a_changelog_topic_reproduces_its_table() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut server = TestServer::start(dir.path());
     let mut client = server.connect().await;
-    run(&client, "CREATE SECRET registry_password AS 'password'").await;
-    run(
-        &client,
-        &format!(
-            "CREATE CONNECTION kafka WITH (properties.bootstrap.server = '127.0.0.1:{}')",
-            broker.port
-        ),
-    )
-    .await;
-    broker.create_topic("json").await;
-    broker.create_topic("avro").await;
-    let with =
-        |topic: &str| format!("WITH (connector = 'kafka', connection = kafka, topic = '{topic}')");
-    let (state, message) = refused(
-        &client,
-        &format!("CREATE SOURCE s (id BIGINT) {} FORMAT DEBEZIUM ENCODE JSON", with("json")),
-    )
-    .await;
-    assert!(state == "42P16" && message.contains("PRIMARY KEY"), "{state} {message}");
-    let columns = "(id BIGINT PRIMARY KEY, name VARCHAR, amount BIGINT)";
-    run(
-        &client,
-        &format!("CREATE TABLE json {columns} {} FORMAT DEBEZIUM ENCODE JSON", with("json")),
-    )
-    .await;
-    let avro = |password: &str| {
-        format!(
-            "CREATE TABLE avro (*, PRIMARY KEY (id)) {} FORMAT DEBEZIUM ENCODE AVRO \
-             (schema.registry = '{}', schema.registry.username = 'user', schema.registry.password \
-             = {password})",
-            with("avro"),
-            registry.url
-        )
-    };
-    let (state, message) = refused(&client, &avro("'wrong'")).await;
-    assert!(state == "08001" && message.contains("who are you?"), "{state} {message}");
-    run(&client, &avro("SECRET registry_password")).await;
-    run(
-        &client,
-        "CREATE MATERIALIZED VIEW sums AS SELECT a.name, sum(a.amount + j.amount) AS s FROM avro \
-         a JOIN json j ON a.id = j.id GROUP BY a.name",
-    )
-    .await;
+    create_tables(&client, &broker, &registry).await;
 
     let mut random = SmallRng::seed_from_u64(5);
     let mut tables = [BTreeMap::new(), BTreeMap::new()];

@@ -5,6 +5,7 @@ use crate::harness::{TestServer, refused, rows, run, until};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
+use tokio_postgres::Client;
 
 fn sink(name: &str, from: &str, port: u16, rest: &str) -> String {
     format!(
@@ -35,6 +36,94 @@ fn table(told: &[ConsumedMessage]) -> BTreeMap<String, Value> {
     table
 }
 
+async fn create_sinks(client: &Client, broker: &KafkaBroker) {
+    let plain = sink("plain", "FROM t", broker.port, "FORMAT PLAIN ENCODE JSON");
+    let (state, message) = refused(client, &plain).await;
+    assert!(state == "22023" && message.contains("new rows only"), "{state} {message}");
+    let (state, message) = refused(client, &sink("nowhere", "FROM log", 1, "")).await;
+    assert!(state == "08001" && message.contains("refused"), "{state} {message}");
+    let (state, message) = refused(
+        client,
+        &sink("missing", "FROM log", broker.port, "")
+            .replace("topic.create = 'true'", "exactly_once = 'true'"),
+    )
+    .await;
+    assert!(state == "42704" && message.contains("missing"), "{state} {message}");
+
+    run(client, &sink("events", "FROM log", broker.port, "")).await;
+    run(
+        client,
+        &sink(
+            "parts",
+            "AS SELECT part, sum(amount) AS total FROM t GROUP BY part",
+            broker.port,
+            "FORMAT UPSERT ENCODE JSON",
+        ),
+    )
+    .await;
+    run(client, &sink("changes", "FROM t", broker.port, "FORMAT DEBEZIUM ENCODE JSON")).await;
+    // Several rows share the sink's key.
+    let first = sink("firsts", "FROM t", broker.port, "FORMAT UPSERT ENCODE JSON")
+        .replace("topic =", "primary_key = 'part', topic =");
+    run(client, &first).await;
+}
+
+/// Compares the topics with the tables.
+async fn check_topics(client: &Client, broker: &KafkaBroker) {
+    let mut events: Vec<i64> = broker
+        .read("events")
+        .iter()
+        .map(|m| value(&m.value).expect("a value")["id"].as_i64().expect("an id"))
+        .collect();
+    events.sort_unstable();
+    let wanted: Vec<i64> = (1..=1000)
+        .chain((1..=4).flat_map(|r| r * 1000 + 1..=r * 1000 + 999))
+        .chain(5000..=5002)
+        .collect();
+    assert_eq!(events.len(), wanted.len());
+    assert!(events == wanted);
+
+    let stored = rows(client, "SELECT id, part, amount FROM t").await;
+    let stored: BTreeMap<String, Value> = stored
+        .iter()
+        .map(|r| {
+            (
+                json!({"id": r[0].parse::<i32>().unwrap()}).to_string(),
+                json!({"id": r[0].parse::<i32>().unwrap(), "part": r[1].parse::<i32>().unwrap(), "amount": r[2]}),
+            )
+        })
+        .collect();
+    let changes = broker.read("changes");
+    let mut copy: BTreeMap<String, Value> = BTreeMap::new();
+    for message in &changes {
+        let key = message.key.clone().expect("a key");
+        let Some(change) = value(&message.value) else { continue };
+        assert_eq!(copy.remove(&key).unwrap_or_default(), change["before"], "{change}");
+        if !change["after"].is_null() {
+            copy.insert(key, change["after"].clone());
+        }
+    }
+    assert!(copy == stored);
+
+    let sums = rows(client, "SELECT part, sum(amount) FROM t GROUP BY part").await;
+    let sums: BTreeMap<String, Value> = sums
+        .iter()
+        .map(|r| {
+            (
+                format!("{{\"part\":{}}}", r[0]),
+                json!({"part": r[0].parse::<i32>().unwrap(), "total": r[1]}),
+            )
+        })
+        .collect();
+    assert_eq!(table(&broker.read("parts")), sums);
+
+    let firsts = table(&broker.read("firsts"));
+    assert_eq!(firsts.keys().collect::<Vec<_>>(), sums.keys().collect::<Vec<_>>());
+    for row in firsts.values() {
+        assert_eq!(stored[&json!({"id": row["id"]}).to_string()], *row);
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn consumers_get_every_change_once() {
     let broker = KafkaBroker::start();
@@ -47,35 +136,7 @@ async fn consumers_get_every_change_once() {
     run(&client, "INSERT INTO t SELECT i, i % 10, i FROM generate_series(1, 1000) i").await;
     run(&client, "INSERT INTO log SELECT i FROM generate_series(1, 1000) i").await;
 
-    let plain = sink("plain", "FROM t", broker.port, "FORMAT PLAIN ENCODE JSON");
-    let (state, message) = refused(&client, &plain).await;
-    assert!(state == "22023" && message.contains("new rows only"), "{state} {message}");
-    let (state, message) = refused(&client, &sink("nowhere", "FROM log", 1, "")).await;
-    assert!(state == "08001" && message.contains("refused"), "{state} {message}");
-    let (state, message) = refused(
-        &client,
-        &sink("missing", "FROM log", broker.port, "")
-            .replace("topic.create = 'true'", "exactly_once = 'true'"),
-    )
-    .await;
-    assert!(state == "42704" && message.contains("missing"), "{state} {message}");
-
-    run(&client, &sink("events", "FROM log", broker.port, "")).await;
-    run(
-        &client,
-        &sink(
-            "parts",
-            "AS SELECT part, sum(amount) AS total FROM t GROUP BY part",
-            broker.port,
-            "FORMAT UPSERT ENCODE JSON",
-        ),
-    )
-    .await;
-    run(&client, &sink("changes", "FROM t", broker.port, "FORMAT DEBEZIUM ENCODE JSON")).await;
-    // Several rows share the sink's key.
-    let first = sink("firsts", "FROM t", broker.port, "FORMAT UPSERT ENCODE JSON")
-        .replace("topic =", "primary_key = 'part', topic =");
-    run(&client, &first).await;
+    create_sinks(&client, &broker).await;
     for round in 1..=4 {
         run(
             &client,
@@ -113,57 +174,6 @@ async fn consumers_get_every_change_once() {
     run(&client, "INSERT INTO log VALUES (5002)").await;
     until(&client, "SELECT sum(backlog) FROM eddy_catalog.sinks", |r| r == [["0"]]).await;
 
-    let mut events: Vec<i64> = broker
-        .read("events")
-        .iter()
-        .map(|m| value(&m.value).expect("a value")["id"].as_i64().expect("an id"))
-        .collect();
-    events.sort_unstable();
-    let wanted: Vec<i64> = (1..=1000)
-        .chain((1..=4).flat_map(|r| r * 1000 + 1..=r * 1000 + 999))
-        .chain(5000..=5002)
-        .collect();
-    assert_eq!(events.len(), wanted.len());
-    assert!(events == wanted);
-
-    let stored = rows(&client, "SELECT id, part, amount FROM t").await;
-    let stored: BTreeMap<String, Value> = stored
-        .iter()
-        .map(|r| {
-            (
-                json!({"id": r[0].parse::<i32>().unwrap()}).to_string(),
-                json!({"id": r[0].parse::<i32>().unwrap(), "part": r[1].parse::<i32>().unwrap(), "amount": r[2]}),
-            )
-        })
-        .collect();
-    let changes = broker.read("changes");
-    let mut copy: BTreeMap<String, Value> = BTreeMap::new();
-    for message in &changes {
-        let key = message.key.clone().expect("a key");
-        let Some(change) = value(&message.value) else { continue };
-        assert_eq!(copy.remove(&key).unwrap_or_default(), change["before"], "{change}");
-        if !change["after"].is_null() {
-            copy.insert(key, change["after"].clone());
-        }
-    }
-    assert!(copy == stored);
-
-    let sums = rows(&client, "SELECT part, sum(amount) FROM t GROUP BY part").await;
-    let sums: BTreeMap<String, Value> = sums
-        .iter()
-        .map(|r| {
-            (
-                format!("{{\"part\":{}}}", r[0]),
-                json!({"part": r[0].parse::<i32>().unwrap(), "total": r[1]}),
-            )
-        })
-        .collect();
-    assert_eq!(table(&broker.read("parts")), sums);
-
-    let firsts = table(&broker.read("firsts"));
-    assert_eq!(firsts.keys().collect::<Vec<_>>(), sums.keys().collect::<Vec<_>>());
-    for row in firsts.values() {
-        assert_eq!(stored[&json!({"id": row["id"]}).to_string()], *row);
-    }
+    check_topics(&client, &broker).await;
     assert_eq!(server.stop(), Some(0));
 }

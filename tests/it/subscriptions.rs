@@ -478,20 +478,55 @@ impl Model {
     }
 }
 
+/// A statement that changes the table, chosen by an `action` below 40.
+fn random_change(model: &mut Model, random: &mut SmallRng, action: i32, step: i32) -> String {
+    let low = random.random_range(0..20);
+    let high = low + if action == 0 { 5000 } else { random.random_range(0..4) };
+    match action {
+        0..25 => model.commit(low, high, Some(step)),
+        25..28 => model.commit(low, high, None),
+        28..31 => model.commit(low, high, Some(-step)),
+        // The view does not change.
+        _ => model.commit(-1, -1, Some(-step)),
+    }
+}
+
+async fn fetch_and_cancel(model: &mut Model, reader: &Client, fetch: &str, delay: Duration) {
+    let token = reader.cancel_token();
+    let cancel = async {
+        tokio::time::sleep(delay).await;
+        token.cancel_query(NoTls).await.expect("the request is sent");
+    };
+    model.fetched(tokio::join!(try_fetch(reader, fetch), cancel).0, false);
+}
+
+/// Commits a last change, and fetches up to it.
+async fn fetch_the_rest(model: &mut Model, writer: &Client, reader: &Client, step: i32) {
+    run_with_retries(writer, &model.commit(0, 0, Some(step))).await;
+    while model.place != Some(model.total()) {
+        let got = model
+            .fetched(try_fetch(reader, "FETCH ALL FROM c WITH (timeout = '30s')").await, false);
+        assert_ne!(
+            got,
+            Some(0),
+            "changes are missing: {:?}",
+            model.pending.front().and_then(BTreeSet::first)
+        );
+    }
+    assert!(
+        changes(writer, "s", "begin()").await == model.log,
+        "another cursor gets the same changes"
+    );
+}
+
 async fn check_model(mut database: Database, dir: &Path, seed: u64, steps: i32) {
     println!("EDDYLINE_SEED={seed}");
     let mut random = SmallRng::seed_from_u64(seed);
     database.start_missing(dir);
     let mut writer = database.connect(0).await;
     run(&writer, "CREATE TABLE t (k INT PRIMARY KEY, v INT)").await;
-    commit_each(
-        &writer,
-        &[
-            "CREATE MATERIALIZED VIEW shown AS SELECT * FROM t WHERE v >= 0",
-            "CREATE SUBSCRIPTION s FROM shown",
-        ],
-    )
-    .await;
+    let view = "CREATE MATERIALIZED VIEW shown AS SELECT * FROM t WHERE v >= 0";
+    commit_each(&writer, &[view, "CREATE SUBSCRIPTION s FROM shown"]).await;
     let declare = "DECLARE c SUBSCRIPTION CURSOR FOR s SINCE last";
     let mut frontend = 0;
     let mut reader = database.connect(frontend).await;
@@ -505,15 +540,7 @@ async fn check_model(mut database: Database, dir: &Path, seed: u64, steps: i32) 
         let action = random.random_range(0..100);
         match action {
             0..40 => {
-                let low = random.random_range(0..20);
-                let high = low + if action == 0 { 5000 } else { random.random_range(0..4) };
-                let statement = match action {
-                    0..25 => model.commit(low, high, Some(step)),
-                    25..28 => model.commit(low, high, None),
-                    28..31 => model.commit(low, high, Some(-step)),
-                    // The view does not change.
-                    _ => model.commit(-1, -1, Some(-step)),
-                };
+                let statement = random_change(&mut model, &mut random, action, step);
                 run_with_retries(&writer, &statement).await;
             }
             40..58 => {
@@ -525,14 +552,7 @@ async fn check_model(mut database: Database, dir: &Path, seed: u64, steps: i32) 
                 }
             }
             58..66 => drop(model.fetched(try_fetch(&reader, &timed).await, false)),
-            66..74 => {
-                let token = reader.cancel_token();
-                let cancel = async {
-                    tokio::time::sleep(delay).await;
-                    token.cancel_query(NoTls).await.expect("the request is sent");
-                };
-                model.fetched(tokio::join!(try_fetch(&reader, &timed), cancel).0, false);
-            }
+            66..74 => fetch_and_cancel(&mut model, &reader, &timed, delay).await,
             74..80 => {
                 run_with_retries(&reader, "SET statement_timeout = 1").await;
                 model.fetched(try_fetch(&reader, &timed).await, false);
@@ -562,21 +582,7 @@ async fn check_model(mut database: Database, dir: &Path, seed: u64, steps: i32) 
             model.place = None;
         }
     }
-    run_with_retries(&writer, &model.commit(0, 0, Some(steps + 1))).await;
-    while model.place != Some(model.total()) {
-        let got = model
-            .fetched(try_fetch(&reader, "FETCH ALL FROM c WITH (timeout = '30s')").await, false);
-        assert_ne!(
-            got,
-            Some(0),
-            "changes are missing: {:?}",
-            model.pending.front().and_then(BTreeSet::first)
-        );
-    }
-    assert!(
-        changes(&writer, "s", "begin()").await == model.log,
-        "another cursor gets the same changes"
-    );
+    fetch_the_rest(&mut model, &writer, &reader, steps + 1).await;
 }
 
 fn seeds() -> std::ops::Range<u64> {

@@ -38,6 +38,45 @@ async fn check(client: &Client, moments: &[(String, &str, &str)]) {
     }
 }
 
+/// The forms of a moment. `before` is older than table `t`, and `first` is in its history.
+async fn check_moment_forms(client: &Client, before: &str, first: &str) {
+    for now in
+        ["now()", "INTERVAL '0 seconds'", "now() - INTERVAL '0 seconds'", "9000000000000000000"]
+    {
+        assert_eq!(
+            value(client, &format!("SELECT count(*) FROM t FOR SYSTEM_TIME AS OF {now}")).await,
+            "3",
+            "{now}"
+        );
+    }
+    for (moment, code) in [
+        (format!("'{before}'"), "72000"),
+        ("1000000000".into(), "72000"),
+        ("INTERVAL '1 year'".into(), "72000"),
+        ("NULL".into(), "22023"),
+        ("'long ago'".into(), "22007"),
+        ("id".into(), "42703"),
+    ] {
+        assert_eq!(
+            refused(client, &format!("SELECT * FROM t FOR SYSTEM_TIME AS OF {moment}")).await.0,
+            code,
+            "{moment}"
+        );
+    }
+    let view =
+        format!("CREATE MATERIALIZED VIEW x AS SELECT * FROM t FOR SYSTEM_TIME AS OF '{first}'");
+    assert_eq!(refused(client, &view).await.0, "0A000");
+    assert_eq!(
+        refused(client, "SELECT * FROM pg_class FOR SYSTEM_TIME AS OF now()").await.0,
+        "0A000"
+    );
+    // The clause's keywords are not reserved.
+    assert_eq!(
+        value(client, "SELECT count(at.id) + count(before.id) FROM t at, t before").await,
+        "18"
+    );
+}
+
 #[tokio::test]
 async fn tables_and_views_are_read_as_they_were() {
     let dir = tempfile::tempdir().expect("a folder");
@@ -96,53 +135,11 @@ async fn tables_and_views_are_read_as_they_were() {
     run(&client, "COMMIT").await;
     run(&client, "VACUUM FULL").await;
     for (moment, sums) in [(uncommitted, "21,"), (moment(&client).await, "21,25")] {
-        assert_eq!(
-            value(
-                &client,
-                &format!(
-                    "SELECT concat(sum(w), ',', sum(y)) FROM t FOR SYSTEM_TIME AS OF '{moment}'"
-                )
-            )
-            .await,
-            sums
-        );
+        let query =
+            format!("SELECT concat(sum(w), ',', sum(y)) FROM t FOR SYSTEM_TIME AS OF '{moment}'");
+        assert_eq!(value(&client, &query).await, sums);
     }
-
-    for now in
-        ["now()", "INTERVAL '0 seconds'", "now() - INTERVAL '0 seconds'", "9000000000000000000"]
-    {
-        assert_eq!(
-            value(&client, &format!("SELECT count(*) FROM t FOR SYSTEM_TIME AS OF {now}")).await,
-            "3",
-            "{now}"
-        );
-    }
-    for (moment, code) in [
-        (format!("'{before}'"), "72000"),
-        ("1000000000".into(), "72000"),
-        ("INTERVAL '1 year'".into(), "72000"),
-        ("NULL".into(), "22023"),
-        ("'long ago'".into(), "22007"),
-        ("id".into(), "42703"),
-    ] {
-        assert_eq!(
-            refused(&client, &format!("SELECT * FROM t FOR SYSTEM_TIME AS OF {moment}")).await.0,
-            code,
-            "{moment}"
-        );
-    }
-    let view =
-        format!("CREATE MATERIALIZED VIEW x AS SELECT * FROM t FOR SYSTEM_TIME AS OF '{first}'");
-    assert_eq!(refused(&client, &view).await.0, "0A000");
-    assert_eq!(
-        refused(&client, "SELECT * FROM pg_class FOR SYSTEM_TIME AS OF now()").await.0,
-        "0A000"
-    );
-    // The clause's keywords are not reserved.
-    assert_eq!(
-        value(&client, "SELECT count(at.id) + count(before.id) FROM t at, t before").await,
-        "18"
-    );
+    check_moment_forms(&client, &before, &first).await;
 }
 
 #[tokio::test]

@@ -81,28 +81,11 @@ fn marked_options(address: &str) -> Vec<(String, String)> {
     declared.chain([("pasword".to_owned(), MARKER.to_owned())]).collect()
 }
 
-#[tokio::test]
-async fn no_credential_is_shown_anywhere() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let server = TestServer::start_logging_to(&dir.path().join("data"), &dir.path().join("log"));
-    let root = server.connect().await;
-    run(
-        &root,
-        &format!(
-            "{USER}; ALTER USER root PASSWORD 'root'; ALTER USER u PASSWORD 'u'; CREATE USER \
-             other PASSWORD '{MARKER}'"
-        ),
-    )
-    .await;
-    let user = login(&server, "u", "u").await.expect("logs in");
-    let web = Mock::refusing();
-    let redis = Mock::redis();
-    let url = format!("http://a:{MARKER}@{}/in?token={MARKER}", web.address);
-    let model = format!(
-        "{{\"api_base\": \"http://{}\", \"model\": \"m\", \"api_key\": \"{MARKER}\"}}",
-        web.address
-    );
-    let relations = [
+/// A relation's kind, name and the rest of its definition.
+type Definition = (&'static str, &'static str, String);
+
+fn relations_with_credentials(web: &Mock, redis: &Mock, url: &str, model: &str) -> Vec<Definition> {
+    vec![
         (
             "SINK",
             "web",
@@ -151,10 +134,24 @@ async fn no_credential_is_shown_anywhere() {
             "AS SELECT id, openai_embedding('{\"connection\": \"model\"}', body) AS v FROM t"
                 .to_owned(),
         ),
-    ];
-    run(&root, &format!("CREATE SECRET address AS '{url}'")).await;
+    ]
+}
+
+/// Creates objects of every kind that holds a credential, and waits until their failures show.
+async fn create_with_credentials(
+    root: &Client,
+    web: &Mock,
+    redis: &Mock,
+    url: &str,
+) -> Vec<Definition> {
+    let model = format!(
+        "{{\"api_base\": \"http://{}\", \"model\": \"m\", \"api_key\": \"{MARKER}\"}}",
+        web.address
+    );
+    let relations = relations_with_credentials(web, redis, url, &model);
+    run(root, &format!("CREATE SECRET address AS '{url}'")).await;
     run(
-        &root,
+        root,
         &format!(
             "CREATE CONNECTION model WITH (api_base = 'http://{}', model = 'm', api_key = \
              '{MARKER}')",
@@ -163,7 +160,7 @@ async fn no_credential_is_shown_anywhere() {
     )
     .await;
     run(
-        &root,
+        root,
         &format!(
             "CREATE FUNCTION embed(text) RETURNS vector LANGUAGE sql AS $$ SELECT \
              openai_embedding('{model}', $1) $$"
@@ -171,22 +168,22 @@ async fn no_credential_is_shown_anywhere() {
     )
     .await;
     for (kind, name, rest) in &relations {
-        run(&root, &format!("CREATE {kind} {name} {rest}")).await;
+        run(root, &format!("CREATE {kind} {name} {rest}")).await;
     }
-    run(&root, &format!("ALTER SINK cache SET redis.password TO '{MARKER}'")).await;
+    run(root, &format!("ALTER SINK cache SET redis.password TO '{MARKER}'")).await;
     run(
-        &root,
+        root,
         "GRANT SELECT ON ALL TABLES IN SCHEMA public TO u; GRANT USAGE ON CONNECTION model TO u",
     )
     .await;
     until(
-        &root,
+        root,
         "SELECT count(last_error) FROM eddy_catalog.sinks WHERE name IN ('web', 'sealed')",
         |rows| rows == [["2"]],
     )
     .await;
     until(
-        &root,
+        root,
         "SELECT count(reason) FROM eddy_catalog.jobs WHERE name IN ('from_bucket', 'embedded', \
          'connected')",
         |rows| rows == [["3"]],
@@ -196,8 +193,11 @@ async fn no_credential_is_shown_anywhere() {
         web.received().contains(MARKER) && redis.received().contains(MARKER),
         "the credentials are in use"
     );
+    relations
+}
 
-    // The answers to statements that have credentials themselves. They also go to the audit log.
+/// The answers to statements that have credentials themselves. They also go to the audit log.
+async fn check_own_credentials(server: &TestServer, user: &Client, web: &Mock) {
     for (at, (name, value)) in marked_options(&web.address).iter().enumerate() {
         for sql in [
             format!("CREATE CONNECTION c{at} WITH ({name} = '{value}')"),
@@ -212,10 +212,19 @@ async fn no_credential_is_shown_anywhere() {
             format!("CREATE SINK s FROM t WITH ({name} '{value}')"),
             format!("SELECT 1; CRATE SINK s FROM t WITH (connector = 'http', {name} = '{value}"),
         ] {
-            assert_clean(&sql, &answer(&user, &sql).await);
-            assert_clean(&sql, &request_as(&server, "u", "/v1/sql", Some(&sql)));
+            assert_clean(&sql, &answer(user, &sql).await);
+            assert_clean(&sql, &request_as(server, "u", "/v1/sql", Some(&sql)));
         }
     }
+}
+
+/// Statements that could show a stored credential.
+async fn revealing_statements(
+    root: &Client,
+    web: &Mock,
+    url: &str,
+    relations: &[Definition],
+) -> Vec<String> {
     let registry = format!(
         "CREATE SOURCE u.s (*) WITH (connector = 'kafka', topic = 't', \
          properties.bootstrap.server = '{}') FORMAT PLAIN ENCODE AVRO (schema.registry = '{url}')",
@@ -265,7 +274,7 @@ async fn no_credential_is_shown_anywhere() {
         "information_schema.routines",
     ];
     statements.extend(
-        rows(&root, tables)
+        rows(root, tables)
             .await
             .concat()
             .iter()
@@ -273,6 +282,62 @@ async fn no_credential_is_shown_anywhere() {
             .chain(more)
             .map(|table| format!("SELECT * FROM {table}")),
     );
+    statements
+}
+
+/// What a user gets from REST and `ctl diagnose`.
+fn check_reports(server: &TestServer, name: &str, dir: &std::path::Path) {
+    let families = [
+        "tables",
+        "sources",
+        "sinks",
+        "views",
+        "jobs",
+        "errors",
+        "tables/hook",
+        "sources/bucket",
+        "sinks/web",
+        "views/embedded",
+    ];
+    for path in families
+        .map(|family| format!("/v1/{family}"))
+        .iter()
+        .map(String::as_str)
+        .chain(["/metrics"])
+    {
+        assert_clean(path, &request_as(server, name, path, None));
+    }
+    let file = dir.join("diagnosis.json");
+    let login_url = format!("postgres://{name}:{name}@{}/dev", server.pg);
+    let done = program()
+        .args(["ctl", "diagnose"])
+        .arg(&file)
+        .args(["--url", &login_url, "--http", &server.http])
+        .output();
+    assert!(done.expect("it runs").status.success());
+    assert_clean("the diagnosis", &std::fs::read_to_string(file).expect("written"));
+}
+
+#[tokio::test]
+async fn no_credential_is_shown_anywhere() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = TestServer::start_logging_to(&dir.path().join("data"), &dir.path().join("log"));
+    let root = server.connect().await;
+    run(
+        &root,
+        &format!(
+            "{USER}; ALTER USER root PASSWORD 'root'; ALTER USER u PASSWORD 'u'; CREATE USER \
+             other PASSWORD '{MARKER}'"
+        ),
+    )
+    .await;
+    let user = login(&server, "u", "u").await.expect("logs in");
+    let web = Mock::refusing();
+    let redis = Mock::redis();
+    let url = format!("http://a:{MARKER}@{}/in?token={MARKER}", web.address);
+    let relations = create_with_credentials(&root, &web, &redis, &url).await;
+    check_own_credentials(&server, &user, &web).await;
+    let statements = revealing_statements(&root, &web, &url, &relations).await;
     // It stays this session's last statement.
     let idle = login(&server, "u", "u").await.expect("logs in");
     run(&idle, &format!("CREATE CONNECTION idle WITH (password = '{MARKER}')")).await;
@@ -280,35 +345,7 @@ async fn no_credential_is_shown_anywhere() {
         for sql in &statements {
             assert_clean(sql, &answer(client, sql).await);
         }
-        let families = [
-            "tables",
-            "sources",
-            "sinks",
-            "views",
-            "jobs",
-            "errors",
-            "tables/hook",
-            "sources/bucket",
-            "sinks/web",
-            "views/embedded",
-        ];
-        for path in families
-            .map(|family| format!("/v1/{family}"))
-            .iter()
-            .map(String::as_str)
-            .chain(["/metrics"])
-        {
-            assert_clean(path, &request_as(&server, name, path, None));
-        }
-        let file = dir.path().join("diagnosis.json");
-        let login_url = format!("postgres://{name}:{name}@{}/dev", server.pg);
-        let done = program()
-            .args(["ctl", "diagnose"])
-            .arg(&file)
-            .args(["--url", &login_url, "--http", &server.http])
-            .output();
-        assert!(done.expect("it runs").status.success());
-        assert_clean("the diagnosis", &std::fs::read_to_string(file).expect("written"));
+        check_reports(&server, name, dir.path());
     }
     let log = std::fs::read_to_string(dir.path().join("log")).expect("a log");
     assert!(log.contains("ALTER SINK cache SET redis.password TO '***'"), "statements are logged");
