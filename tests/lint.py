@@ -8,10 +8,10 @@ from environments import IS_CI, ROOT, TESTS, Command, node_modules, python_envir
 
 
 def typescript() -> Command:
-    """Checks the files that have `// @ts-check`."""
+    """Checks the types of all JavaScript that ships."""
     modules = node_modules("lint")
     options = {
-        "allowJs": True,
+        "checkJs": True,
         "noEmit": True,
         "strict": True,
         "skipLibCheck": True,
@@ -26,6 +26,7 @@ def typescript() -> Command:
                 "compilerOptions": options,
                 "include": [
                     f"{ROOT}/src/http/console/*.js",
+                    f"{ROOT}/src/udf/javascript/*.js",
                     f"{ROOT}/clients/javascript/*",
                 ],
             }

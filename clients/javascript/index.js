@@ -1,4 +1,3 @@
-// @ts-check
 // A client of the REST API. eddyline.d.ts describes it.
 
 /** @import { ConnectOptions, LiveOptions, Row } from './eddyline.js' */

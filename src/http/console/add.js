@@ -1,4 +1,3 @@
-// @ts-check
 // Forms that upload a file or add a source, each with a preview.
 
 import { get, sql } from './api.js';

@@ -5,18 +5,21 @@
 
 const LONG = /"(?:[^"\\]|\\.)*"|(?<![\d.eE+-])-?\d{16,}(?![\d.eE])/g;
 
+/** @param {string} text */
 export function parse(text) {
   return JSON.parse(text.replace(LONG, part => (part[0] === '"' || Number.isSafeInteger(Number(part)) ? part : `"${part}"`)));
 }
 
 /** An error of the server, as its clients see it. */
 export class Failure extends Error {
+  /** @param {{message: string}} error */
   constructor(error) {
     super(error.message);
     Object.assign(this, error);
   }
 }
 
+/** @param {string} path @param {RequestInit} [options] */
 export async function get(path, options) {
   const response = await fetch(path, options);
   const answer = parse(await response.text());
@@ -38,7 +41,10 @@ export async function sql(text, { signal, params, settings } = {}) {
   return answer.results;
 }
 
-/** The rows of a query as CSV for a spreadsheet, which shows text such as =1+1 instead of running it. The query can change nothing. */
+/**
+ * The rows of a query as CSV for a spreadsheet, which shows text such as =1+1 instead of running it. The query can change nothing.
+ * @param {string} text
+ */
 export async function csv(text) {
   const body = JSON.stringify({ sql: text, settings: READ_ONLY });
   const headers = { 'content-type': 'application/json', accept: 'text/csv; escape_formulas=true' };
@@ -57,10 +63,10 @@ export async function csv(text) {
 export async function* stream(text, signal) {
   const response = await fetch('/v1/sql', { method: 'POST', headers: { 'content-type': 'text/plain', accept: 'application/x-ndjson' }, body: text, signal });
   if (!response.ok) throw new Failure(parse(await response.text()).error);
-  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+  const reader = /** @type {ReadableStream<BufferSource>} */ (response.body).pipeThrough(new TextDecoderStream()).getReader();
   for (let rest = '', part; !(part = await reader.read()).done;) {
     const lines = (rest + part.value).split('\n');
-    rest = lines.pop();
+    rest = lines.pop() ?? '';
     const rows = lines.map(parse);
     if (lines.at(-1)?.startsWith('{"error":')) throw new Failure(rows.at(-1).error);
     if (rows.length) yield rows;

@@ -1,4 +1,3 @@
-// @ts-check
 // Line and bar charts, drawn by uPlot.
 
 import { make } from './dom.js';

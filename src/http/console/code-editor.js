@@ -1,4 +1,3 @@
-// @ts-check
 // CodeMirror, with this server's SQL and names.
 
 import { objects } from './api.js';

@@ -1,4 +1,3 @@
-// @ts-check
 // The pinned charts.
 
 import { button, make, update } from './dom.js';

@@ -4,6 +4,8 @@
  * An element with attributes; what begins with `on` is a listener.
  * @template {string} T
  * @param {T} tag
+ * @param {Record<string, any>} [attributes]
+ * @param {...(Node | string | null | undefined)} children
  * @returns {T extends keyof HTMLElementTagNameMap ? HTMLElementTagNameMap[T] : SVGElement}
  */
 export function make(tag, attributes = {}, ...children) {
@@ -13,12 +15,14 @@ export function make(tag, attributes = {}, ...children) {
     else if (value !== undefined && value !== false) element.setAttribute(name, value === true ? '' : value);
   }
   element.append(...children.filter(child => child !== undefined && child !== null));
-  return element;
+  return /** @type {any} */ (element);
 }
 
+/** @param {unknown} value */
 const shown = value => (typeof value === 'object' ? JSON.stringify(value) : String(value));
 export const NUMBERS = /^(smallint|integer|bigint|real|double precision|numeric)[^[]*$/;
 
+/** @param {unknown} value @param {boolean} isNumber */
 function cell(value, isNumber) {
   if (value === null || value === undefined) return make('td', { class: 'null' }, 'NULL');
   return make('td', { class: isNumber ? 'number' : undefined }, value instanceof Node ? value : shown(value));
@@ -54,6 +58,7 @@ export function table(columns, rows, { changed, label } = {}) {
   return make('div', {}, box, more);
 }
 
+/** @param {any} error */
 export function failure(error) {
   if (error.name === 'AbortError') return make('p', { class: 'soft' }, 'Cancelled.');
   const lines = [error.code ? `${error.code}: ${error.message}` : String(error.message), error.detail, error.hint && `Hint: ${error.hint}`];
@@ -83,8 +88,9 @@ export const notices = result => (result.notices ?? []).map(({ code, message }) 
 /** Replaces an element's content if it differs, and keeps scroll positions and focus. @param {Element} element @param {...Node} children */
 export function update(element, ...children) {
   if (children.length === element.childNodes.length && children.every((child, at) => child.isEqualNode(element.childNodes[at]))) return;
-  const controls = () => [...element.querySelectorAll('a, button, summary, .scroll')];
-  const focused = controls().indexOf(document.activeElement);
+  const controls = () => /** @type {HTMLElement[]} */ ([...element.querySelectorAll('a, button, summary, .scroll')]);
+  const focused = controls().findIndex(control => control === document.activeElement);
+  /** @type {[number, number][]} */
   const positions = [...element.querySelectorAll('.scroll')].map(box => [box.scrollLeft, box.scrollTop]);
   element.replaceChildren(...children);
   element.querySelectorAll('.scroll').forEach((box, at) => box.scrollTo(...(positions[at] ?? [0, 0])));

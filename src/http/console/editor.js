@@ -1,4 +1,3 @@
-// @ts-check
 // The SQL page: runs statements, and shows their results as tables, charts or a stream.
 
 import { csv, sql, stream } from './api.js';

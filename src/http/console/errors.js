@@ -1,4 +1,3 @@
-// @ts-check
 // Rejected rows, grouped by cause, and the statements that replay them.
 
 import { get, objects } from './api.js';

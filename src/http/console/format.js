@@ -1,4 +1,3 @@
-// @ts-check
 // Numbers for people, and names for SQL and links.
 
 const COMPACT = new Intl.NumberFormat('en', { notation: 'compact', maximumSignificantDigits: 3 });

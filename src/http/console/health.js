@@ -1,4 +1,3 @@
-// @ts-check
 // Health and usage: problems, and charts over time.
 
 import { objects } from './api.js';

@@ -1,4 +1,3 @@
-// @ts-check
 // A chart of a relation or a query that follows its rows. The server aggregates, so the size of the input does not matter here.
 
 import { READ_ONLY, sql } from './api.js';

@@ -16,13 +16,20 @@ import { relationPage } from './relation.js';
 /** @typedef {(work: () => Promise<unknown>, failed?: (error: Error) => void) => Promise<void>} Repeat */
 /** @typedef {(page: HTMLElement, alive: Repeat, argument: string) => Promise<void>} Page */
 
-const $ = id => document.getElementById(id);
+/** The page has an element of each ID that is used. @param {string} id */
+const $ = id => /** @type {HTMLElement} */ (document.getElementById(id));
 const INTERVAL = 2000;
+/** @type {Record<string, Page>} */
 const PAGES = { '': overviewPage, sql: sqlPage, graph: graphPage, errors: errorsPage, cluster: clusterPage, dashboard: dashboardPage, add: addPage, relation: relationPage };
 const KINDS = ['source', 'table', 'materialized view', 'view', 'sink', 'index', 'sequence', 'function'];
 let shown = 0;
 
-/** Does something now and again and again, while its page is shown and somebody can see it. */
+/**
+ * Does something now and again and again, while its page is shown and somebody can see it.
+ * @param {number} page
+ * @param {() => Promise<unknown>} work
+ * @param {(error: Error) => void} [failed]
+ */
 function repeat(page, work, failed) {
   const alert = make('div');
   $('page').prepend(alert);
@@ -42,6 +49,7 @@ async function show() {
     if (isCurrent) link.setAttribute('aria-current', 'page'); else link.removeAttribute('aria-current');
   }
   $('page').replaceChildren(box);
+  /** @type {Repeat} */
   const alive = (work, failed) => repeat(page, work, failed);
   try {
     await (PAGES[name] ?? overviewPage)(box, alive, decodeURIComponent(argument ?? ''));
@@ -50,12 +58,15 @@ async function show() {
   }
 }
 
+/** @param {Relation[]} relations */
 function drawTree(relations) {
-  const wanted = $('find').value.toLowerCase(), found = relations.filter(r => r.name.toLowerCase().includes(wanted));
+  const wanted = /** @type {HTMLInputElement} */ ($('find')).value.toLowerCase(), found = relations.filter(r => r.name.toLowerCase().includes(wanted));
+  /** @param {Relation} r */
   const link = r => {
     const href = pageOf(r), problem = problems.get(r.id);
     return make('li', {}, make('a', { href, 'aria-current': href === location.hash ? 'page' : undefined }, r.name, problem && make('span', { class: problem }, problem)));
   };
+  /** @param {string} schema @param {string} kind */
   const group = (schema, kind) => {
     const own = found.filter(r => r.schema === schema && r.kind === kind).sort((a, b) => a.name.localeCompare(b.name));
     return own.length ? [make('h3', {}, kind), make('ul', { class: 'plain' }, ...own.map(link))] : [];
@@ -65,11 +76,14 @@ function drawTree(relations) {
   update($('tree'), ...(parts.length ? parts : [make('p', { class: 'soft' }, 'No relations')]));
 }
 
-let relations = [], problems = new Map();
+/** @type {Relation[]} */
+let relations = [];
+let problems = new Map();
 
 async function refresh() {
   try {
     const answer = await fetch('/readyz').then(response => response.json());
+    /** @type {[{relations: Relation[]}, {health: import('./health.js').Health[]}]} */
     const [graph, { health }] = await Promise.all([get('/v1/graph'), get('/v1/health')]);
     [relations, problems] = [graph.relations, new Map(health.filter(object => object.severity).map(object => [object.id, object.status]))];
     const status = answer.reason ? `${answer.status}: ${answer.reason}` : problems.size ? `${problems.size} unhealthy` : answer.status;
@@ -86,7 +100,7 @@ async function watch() {
 }
 
 // On a phone the page comes first.
-$('schema').open = innerWidth > 700;
+/** @type {HTMLDetailsElement} */ ($('schema')).open = innerWidth > 700;
 $('find').addEventListener('input', () => drawTree(relations));
 addEventListener('hashchange', () => { show(); scrollTo(0, 0); $('page').focus({ preventScroll: true }); });
 document.addEventListener('changed', refresh);

@@ -1,4 +1,3 @@
-// @ts-check
 // Problems, totals and every object.
 
 import { card, make, numeric, table, update } from './dom.js';

@@ -14,7 +14,7 @@ export class Growth {
     [this.#before, this.#now, this.#last] = [this.#now, new Map(), now];
   }
 
-  /** `undefined` at the first look. */
+  /** `undefined` at the first look. @param {string} key @param {unknown} value */
   of(key, value) {
     const number = Number(value ?? 0), old = this.#before.get(key);
     this.#now.set(key, number);

@@ -1,4 +1,3 @@
-// @ts-check
 // One relation: its health, its rows as a chart and a table, its connector, lineage and definition.
 
 import { get, objects, sql } from './api.js';

@@ -1,4 +1,3 @@
-// @ts-check
 // Splits SQL text into statements.
 
 const TOKEN = /--[^\n\r]*|\/\*|[eE]'(?:[^'\\]|\\.|'')*'|'[^']*'|"[^"]*"|(\$(?:[\p{L}_][\p{L}\p{N}_]*)?\$).*?\1|[\p{L}_][\p{L}\p{N}_$]*|./suy;

@@ -1,4 +1,3 @@
-// @ts-check
 // Lists that this browser keeps.
 
 /** @template T */

@@ -3,23 +3,28 @@
   "use strict";
 
   // A queued job would never run.
-  delete globalThis.queueMicrotask;
+  delete /** @type {Partial<typeof globalThis>} */ (globalThis).queueMicrotask;
 
   // The engine cannot interrupt these, and an array with holes needs no memory for its length.
   for (const name of ["concat", "copyWithin", "fill", "flat", "join", "reverse", "shift", "slice", "sort", "splice", "unshift"]) {
-    const method = Array.prototype[name];
-    Array.prototype[name] = function (...values) {
+    const prototype = /** @type {Record<string, any>} */ (Array.prototype);
+    const method = prototype[name];
+    /** @this {unknown[]} @param {...unknown} values */
+    prototype[name] = function (...values) {
       if (this.length > 2 ** 26) throw new RangeError("the array is too long");
       return Reflect.apply(method, this, values);
     };
   }
 
+  /** @param {object} value */
   const isPlain = (value) => [Object.prototype, null].includes(Object.getPrototypeOf(value));
 
   // An aggregate's state as JSON. Every value that JSON would change is an array that starts with a tag.
   // Objects are numbered as they are met, and "r" refers to an earlier one.
+  /** @param {unknown} root */
   function serialize(root) {
     const numbers = new Map();
+    /** @param {any} value @returns {unknown} */
     function pack(value) {
       switch (typeof value) {
         case "undefined": return ["u"];
@@ -41,14 +46,23 @@
     return JSON.stringify(pack(root));
   }
 
+  /** @param {string} text */
   function deserialize(text) {
+    /** @type {unknown[]} */
     const objects = [];
+    /**
+     * @template T
+     * @param {T} object
+     * @param {any[]} [parts]
+     * @param {(object: T, part: any) => unknown} [add]
+     */
     function made(object, parts = [], add = undefined) {
       objects.push(object);
-      for (const part of parts) add(object, part);
+      for (const part of parts) add?.(object, part);
       return object;
     }
     const property = { writable: true, enumerable: true, configurable: true };
+    /** @param {any} packed @returns {any} */
     function unpack(packed) {
       if (!Array.isArray(packed)) return packed;
       const [tag, data, type] = packed;
@@ -56,11 +70,11 @@
         case "b": return BigInt(data);
         case "n": return Number(data);
         case "r": return objects[data];
-        case "a": return made([], data, (array, element) => array.push(unpack(element)));
+        case "a": return made(/** @type {unknown[]} */ ([]), data, (array, element) => array.push(unpack(element)));
         case "m": return made(new Map(), data, (map, [key, value]) => map.set(unpack(key), unpack(value)));
         case "s": return made(new Set(), data, (set, element) => set.add(unpack(element)));
         case "t": return made(new Date(data));
-        case "y": return made(globalThis[type].from(data.map(unpack)));
+        case "y": return made(/** @type {Record<string, any>} */ (globalThis)[type].from(data.map(unpack)));
         case "o": return made({}, data, (object, [key, value]) => Object.defineProperty(object, key, { ...property, value: unpack(value) }));
       }
     }
@@ -68,6 +82,7 @@
   }
 
   // A generator may change what it has yielded.
+  /** @param {any} value @returns {unknown} */
   function copied(value) {
     if (typeof value !== "object" || value === null) return value;
     if (Array.isArray(value)) return value.map(copied);
@@ -78,11 +93,20 @@
   }
 
   // `step` tells the server that another call begins. `column` names the only column of a table function, if that cannot hold an object.
+  /**
+   * @param {Record<string, (...values: any[]) => any>} exports
+   * @param {string} kind
+   * @param {string} name
+   * @param {() => void} step
+   * @param {string | undefined} column
+   */
   function callable(exports, kind, name, step, column) {
-    const { main, create_state, accumulate, retract, finish = (state) => state } = exports;
+    const { main, create_state, accumulate, retract, finish = (/** @type {unknown} */ state) => state } = exports;
+    /** @type {Record<string, unknown>} */
     const needed = kind === "aggregate" || kind === "fold" ? { create_state, accumulate } : { [name]: main };
     for (const missing of Object.keys(needed).filter((key) => !needed[key])) throw new TypeError(`the body must define function ${missing}`);
 
+    /** @param {...unknown} values */
     function table(...values) {
       const rows = main(...values) ?? [];
       if (typeof rows !== "object" || !rows[Symbol.iterator]) throw new TypeError("a table function must yield its rows");
@@ -90,7 +114,9 @@
     }
 
     // Takes the rows of a group in parts.
+    /** @type {unknown} */
     let running;
+    /** @param {object[]} rows @param {boolean} isFirst @param {boolean} isLast */
     function aggregate(rows, isFirst, isLast) {
       if (isFirst) running = create_state();
       for (const row of rows) {
@@ -102,6 +128,11 @@
 
     // Applies weighted rows to a state. The result is null while the group has a row on which accumulate() failed.
     // A call that throws may have changed the state, so the rows are then applied again, with a copy before each.
+    /**
+     * @param {string | null} stored
+     * @param {(object | null)[]} rows
+     * @returns {{state: string, value: unknown, error: string | null}}
+     */
     function fold(stored, rows, isCareful = false) {
       let [state, failed] = stored === null ? [create_state(), new Map()] : deserialize(stored);
       let value = null, error = null;
@@ -111,7 +142,7 @@
         for (let count = Math.abs(weight); count > 0; count--) {
           step();
           if (weight > 0) {
-            const before = isCareful && serialize(state);
+            const before = isCareful ? serialize(state) : "";
             try {
               state = accumulate(state, ...values);
             } catch (thrown) {
@@ -140,9 +171,12 @@
 
   return {
     callable,
+    /** @param {number} millis */
     date: (millis) => (Math.abs(millis) <= 8.64e15 ? new Date(millis) : millis * Infinity),
+    /** @param {Date | number} value */
     timeText: (value) => (value instanceof Date ? value.toISOString() : Math.abs(value) === Infinity ? String(value) : undefined),
     // The elements of a typed array.
-    elements: (value) => (ArrayBuffer.isView(value) ? Array.from(value) : undefined),
+    /** @param {unknown} value */
+    elements: (value) => (ArrayBuffer.isView(value) ? Array.from(/** @type {Float64Array} */ (value)) : undefined),
   };
 })()
