@@ -3,6 +3,7 @@
 import json
 import shutil
 import subprocess
+from pathlib import Path
 
 from environments import IS_CI, ROOT, TESTS, Command, node_modules, python_environment
 
@@ -35,9 +36,13 @@ def typescript() -> Command:
     return [modules / ".bin/tsc", "--project", project]
 
 
-def linters() -> dict[str, Command]:
+def lint_environment() -> Path:
     # Only Feast's annotations are read.
-    home = python_environment("lint", without_dependencies=["feast==0.68.0"])
+    return python_environment("lint", without_dependencies=["feast==0.68.0"])
+
+
+def linters() -> dict[str, Command]:
+    home = lint_environment()
     mypy: Command = [
         home / "bin/mypy",
         "--strict",
@@ -45,16 +50,11 @@ def linters() -> dict[str, Command]:
         "--cache-dir",
         home / "cache",
     ]
+    ruff = home / "bin/ruff"
+    ruff_options = ["--quiet", "--no-cache", "--config", "ruff.toml", "."]
     commands: dict[str, Command] = {
-        "ruff": [
-            home / "bin/ruff",
-            "check",
-            "--quiet",
-            "--no-cache",
-            "--config",
-            "ruff.toml",
-            ".",
-        ],
+        "ruff": [ruff, "check", *ruff_options],
+        "ruff format": [ruff, "format", "--check", *ruff_options],
         "shellcheck": [
             home / "bin/shellcheck",
             ".ci/run",
@@ -94,6 +94,11 @@ def linters() -> dict[str, Command]:
     else:
         print("skipped: oxlint and tsc (npm is not installed)", flush=True)
     return commands
+
+
+def format_python() -> int:
+    command: Command = [lint_environment() / "bin/ruff", "format", "--no-cache", "."]
+    return subprocess.run(command, cwd=ROOT, check=False).returncode
 
 
 def lint() -> int:

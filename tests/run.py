@@ -19,7 +19,7 @@ import time
 from pathlib import Path
 
 from environments import CACHE, TESTS, InstallError, python_environment
-from lint import lint
+from lint import format_python, lint
 
 PHASES = {
     "standalone": {},
@@ -163,6 +163,7 @@ def main() -> int:
     task.add_argument(
         "--lint", action="store_true", help="run ruff, mypy, shellcheck, oxlint and tsc"
     )
+    task.add_argument("--format", action="store_true", help="run ruff's formatter")
     tiers = parser.add_mutually_exclusive_group()
     tiers.add_argument(
         "--full",
@@ -193,6 +194,8 @@ def main() -> int:
     options, arguments = parser.parse_known_args()
     if options.lint:
         return lint()
+    if options.format:
+        return format_python()
     if not options.binary.is_file():
         parser.error(f"{options.binary} is not a file")
     if options.module:

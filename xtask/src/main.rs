@@ -9,6 +9,7 @@ mod budget;
 mod cluster;
 mod deps;
 mod dist;
+mod function_length;
 mod fuzz;
 mod nightly;
 mod previous;
@@ -169,6 +170,7 @@ fn rustdoc(tier: Tier) -> Result<()> {
 }
 
 fn fix() -> Result<()> {
+    suite::python_runner(&["--format"], &[])?;
     cargo(&["fmt", "--all"], &[])?;
     cargo(
         &["clippy", "--workspace", "--all-targets", "--fix", "--allow-dirty", "--allow-staged"],

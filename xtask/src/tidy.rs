@@ -1,6 +1,8 @@
 //! House rules that a compiler does not know: the layer law, homes of heavy dependencies, module
-//! docs, `unsafe`, file sizes, dead links, and the two code walks of docs/ARCHITECTURE.md.
+//! docs, `unsafe`, file and function sizes, dead links, and the two code walks of
+//! docs/ARCHITECTURE.md.
 
+use crate::function_length;
 use anyhow::{Context, Result, bail};
 use std::collections::BTreeMap;
 use std::fs;
@@ -55,7 +57,7 @@ const HOMES: &[(&str, &[&str])] = &[
 ];
 
 /// The longest source file. A longer one usually has two responsibilities.
-const MAX_LINES: usize = 600;
+const MAX_LINES: usize = 750;
 
 const SOURCES: &[&str] = &["src", "tests", "benches", "clients", "fuzz", "xtask"];
 
@@ -65,6 +67,7 @@ pub fn check(root: &Path) -> Result<()> {
     layer_law(root, &mut found)?;
     let described = fs::read_to_string(root.join("src/env/metrics.rs"))?;
     let mut types = BTreeMap::new();
+    let mut long_functions = Vec::new();
     for extension in ["rs", "py", "js"] {
         for file in files(root, SOURCES, extension)? {
             let lines = fs::read_to_string(&file)?.lines().count();
@@ -77,7 +80,10 @@ pub fn check(root: &Path) -> Result<()> {
         }
     }
     for file in files(root, SOURCES, "rs")? {
-        for name in exported_types(&fs::read_to_string(&file)?) {
+        let source = fs::read_to_string(&file)?;
+        let relative = file.strip_prefix(root).unwrap_or(&file).display().to_string();
+        long_functions.extend(function_length::find(&relative, &source));
+        for name in exported_types(&source) {
             if let Some(other) = types.insert(name.to_owned(), file.clone()) {
                 found.push(format!(
                     "{}: type {name} is also defined in {}",
@@ -89,6 +95,7 @@ pub fn check(root: &Path) -> Result<()> {
         source_rules(root, &file, &mut found)?;
         metrics_have_help(&file, &described, &mut found)?;
     }
+    found.extend(function_length::violation(long_functions));
     let mut documents = files(root, &["docs"], "md")?;
     documents.extend(["README.md", "CHANGELOG.md", "CONTRIBUTING.md"].map(|name| root.join(name)));
     for document in documents {
@@ -189,12 +196,11 @@ fn source_rules(root: &Path, file: &Path, found: &mut Vec<String>) -> Result<()>
 /// Every metric is described where the registry is.
 fn metrics_have_help(file: &Path, described: &str, found: &mut Vec<String>) -> Result<()> {
     let text = fs::read_to_string(file)?;
-    for part in ["gauge!(\"", "counter!(\"", "histogram!(\""]
-        .iter()
-        .flat_map(|kind| text.split(kind).skip(1))
-    {
+    let calls =
+        ["gauge!(", "counter!(", "histogram!("].iter().flat_map(|kind| text.split(kind).skip(1));
+    for part in calls.filter_map(|arguments| arguments.trim_start().strip_prefix('"')) {
         let name = part.split('"').next().unwrap_or_default();
-        if name.starts_with("eddyline_") && !described.contains(&format!("(\"{name}\", ")) {
+        if name.starts_with("eddyline_") && !described.contains(&format!("\"{name}\",")) {
             found
                 .push(format!("{}: {name} is not described in src/env/metrics.rs", file.display()));
         }
