@@ -7,6 +7,12 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+/// Others' work that is in the repository and in the binary, and its licence file.
+const BUNDLED: &[(&str, &str)] = &[
+    ("PostgreSQL", "src/serving/system/builtin/COPYRIGHT"),
+    ("the console's libraries", "src/http/console/vendor/LICENSES.txt"),
+];
+
 /// Licences whose terms fit Apache-2.0 software.
 const LICENCES: &[&str] = &[
     "MIT",
@@ -95,10 +101,12 @@ pub fn notices(root: &Path) -> Result<String> {
             }
         }
     }
-    users.insert(
-        fs::read_to_string(root.join("src/serving/system/builtin/COPYRIGHT"))?,
-        ["PostgreSQL".to_owned()].into(),
-    );
+    for (name, file) in BUNDLED {
+        users
+            .entry(fs::read_to_string(root.join(file)).context(*file)?)
+            .or_default()
+            .insert((*name).to_owned());
+    }
     for (text, packages) in users {
         all += &format!("\n==== {} ====\n\n{text}", Vec::from_iter(packages).join(", "));
     }
@@ -184,4 +192,15 @@ fn collect(folder: &Path, skip_members: bool, text: &mut String) -> Result<()> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_notices_name_crates_and_bundled_work() {
+        let notices = super::notices(&crate::root()).unwrap();
+        for name in ["\ntokio: MIT", "==== PostgreSQL", "== @codemirror/view ", "== uplot "] {
+            assert!(notices.contains(name), "{name}");
+        }
+    }
 }
