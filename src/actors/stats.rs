@@ -122,15 +122,10 @@ pub struct ShardDetail {
     pub arbiter: u32,
     /// See [`ShardStats`]; durations in microseconds.
     pub rows_in: u64,
-    #[allow(missing_docs)]
     pub rows_out: u64,
-    #[allow(missing_docs)]
     pub busy_micros: u64,
-    #[allow(missing_docs)]
     pub blocked_micros: u64,
-    #[allow(missing_docs)]
     pub queued: u64,
-    #[allow(missing_docs)]
     pub state_bytes: u64,
     /// The last barrier that it passed.
     pub epoch: eddyline_types::Epoch,
@@ -140,7 +135,6 @@ pub struct ShardDetail {
 
 /// One operator of a shard; see [`OperatorStats`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs)]
 pub struct OperatorDetail {
     pub name: Arc<str>,
     pub rows_in: u64,

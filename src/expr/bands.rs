@@ -16,9 +16,7 @@ use eddyline_types::numeric::NumberType;
 pub struct BandComparison {
     /// The side of `lower`: 0 for left, 1 for right.
     pub lower_side: usize,
-    #[allow(missing_docs)]
     pub lower: CompiledExpr,
-    #[allow(missing_docs)]
     pub upper: CompiledExpr,
 }
 

@@ -18,7 +18,6 @@ pub struct CumulativeWindow {
 
 /// The function of a cumulative call. Column indexes refer to the columns that the call reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum CumulativeFunction {
     RowNumber,
     Rank,

@@ -19,7 +19,6 @@ use std::collections::BTreeMap;
 
 /// The FORMAT clause: how messages represent changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum ChangeFormat {
     #[default]
     Plain,

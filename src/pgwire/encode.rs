@@ -27,7 +27,6 @@ pub(crate) const EPOCH_MICROS: i64 = EPOCH_DAYS * 86_400_000_000;
 
 /// Text or binary format code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub(crate) enum WireFormat {
     Text = 0,
     Binary = 1,

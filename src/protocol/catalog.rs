@@ -211,7 +211,6 @@ pub struct IndexDef {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[allow(missing_docs)]
 pub enum RelationKind {
     Source,
     Table,

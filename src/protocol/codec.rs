@@ -53,7 +53,7 @@ pub const TEXT_SEARCH: u8 = 24;
 pub const PROCEDURAL_FUNCTIONS: u8 = 25;
 /// From this version on, each definition of such a function has a revision.
 pub const FUNCTION_REVISIONS: u8 = 26;
-/// The oldest that is written: that of the previous release.
+/// The oldest that is written. Release b363a0d reads no later one.
 pub const BASELINE: u8 = 10;
 /// Part of every error about an unknown, higher format version.
 pub const NEWER: &str = "was written by a newer release of Eddyline";

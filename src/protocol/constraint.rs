@@ -82,7 +82,6 @@ pub enum Deferral {
 
 /// What happens to referencing rows when their referenced row is deleted or its key changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs)]
 pub enum ReferentialAction {
     #[default]
     NoAction,
@@ -139,7 +138,6 @@ pub enum IndexMethod {
     #[default]
     Btree,
     /// A graph of the vectors of one column or expression.
-    #[allow(missing_docs)]
     Hnsw { distance: DistanceMetric, m: usize, ef_construction: usize },
     /// A method of this name whose queries are answered by a scan. The index has no rows.
     Scan(String),
@@ -175,7 +173,6 @@ pub struct IndexKey {
 
 /// A value that is computed from a row.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs)]
 pub enum KeyPart {
     Column(usize),
     Expression(RowExpr),

@@ -282,7 +282,6 @@ pub const DEFINITION_LOCK: &[u8] = b"definition";
 
 /// Which DML statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum DmlKind {
     Insert,
     Update,

@@ -110,7 +110,6 @@ impl DefaultPrivilege {
 
 /// A grantable privilege. ALTER, DROP and GRANT are reserved for the owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[allow(missing_docs)]
 pub enum Privilege {
     Select,
     Insert,

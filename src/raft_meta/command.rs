@@ -200,7 +200,6 @@ pub struct ChangeRejection {
 
 /// Kinds of refusals; each has one SQLSTATE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs)]
 pub enum RejectionCode {
     DuplicateTable,
     UndefinedTable,

@@ -20,7 +20,6 @@ pub(crate) const INTERRUPTED: SqlState = SqlState("ED002");
 
 /// A request to the coordinator. Variants are sent by position, so new ones go at the end.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[allow(missing_docs)]
 pub enum MetaRequest {
     /// CREATE. `token` identifies it for `CancelCreate`.
     Create { token: u64, new: Box<NewRelation> },
@@ -95,7 +94,6 @@ pub enum MetaRequest {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[allow(missing_docs)]
 pub enum MetaResponse {
     Plain(MetaReply),
     Queue(Option<NodeId>),

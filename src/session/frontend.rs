@@ -35,7 +35,6 @@ pub const DATABASE: &str = eddyline_protocol::database::DEFAULT_DATABASE;
 
 /// How a client is connected: a label of metrics and of `eddy_catalog.sessions`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum ClientProtocol {
     Postgres,
     Http,

@@ -7,7 +7,7 @@
 //! sessions), [`feeds`], [`budget`] (client memory), `audit`, and for authentication [`login`],
 //! [`scram`], `tokens`, `login_throttle` and [`tls`].
 //! This crate speaks no protocol: parameters come in as Arrow arrays of one row, results go out as
-//! Arrow batches. Layer 5, see docs/decisions/0004-session-crate.md.
+//! Arrow batches. See docs/decisions/0004-session-crate.md.
 
 // The proof that a statement's future is `Send` goes through all of the syntax tree.
 #![recursion_limit = "256"]

@@ -169,7 +169,6 @@ impl CommandTag {
 
 /// How serious a notice is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum NoticeSeverity {
     Notice,
     Warning,

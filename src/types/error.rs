@@ -58,7 +58,6 @@ impl SqlState {
 
 macro_rules! states {
     ($($name:ident = $code:literal),* $(,)?) => {
-        #[allow(missing_docs)]
         impl SqlState {
             $(pub const $name: SqlState = SqlState($code);)*
         }
@@ -104,7 +103,6 @@ struct ErrorInner {
 /// What a constraint violation is about. Only the frontend that found it knows: it is not
 /// serialized.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub struct ErrorObject {
     pub schema: String,
     pub table: String,

@@ -76,7 +76,6 @@ pub enum TextColumn<'a> {
 }
 
 /// The values of an integer-like column.
-#[allow(missing_docs)]
 pub enum IntColumn<'a> {
     I8(&'a [i8]),
     I16(&'a [i16]),
@@ -112,7 +111,6 @@ impl IntColumn<'_> {
 }
 
 /// The values of a decimal column.
-#[allow(missing_docs)]
 pub enum DecimalColumn<'a> {
     D32(&'a [i32]),
     D64(&'a [i64]),
@@ -121,7 +119,6 @@ pub enum DecimalColumn<'a> {
 }
 
 /// The values of a column of byte strings.
-#[allow(missing_docs)]
 pub enum BytesColumn<'a> {
     Binary(&'a BinaryArray),
     Fixed(&'a FixedSizeBinaryArray),

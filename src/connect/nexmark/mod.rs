@@ -35,7 +35,6 @@ const DEFAULT_GAP_NS: u64 = 100_000;
 
 /// Which events a source gives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum NexmarkEventKind {
     Person,
     Auction,

@@ -12,7 +12,6 @@ use std::sync::Arc;
 
 /// The type of a parameter or result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[allow(missing_docs)]
 pub enum ArgType {
     Bool,
     Int2,

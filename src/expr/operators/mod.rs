@@ -35,7 +35,6 @@ use types::{OperatorTypes, resolve};
 
 /// An arithmetic operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[allow(missing_docs)]
 pub enum Arithmetic {
     Add,
     Subtract,

@@ -69,7 +69,6 @@ pub enum Datum<'a> {
 
 /// The unit of a numeric time value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum TickUnit {
     Seconds,
     Millis,

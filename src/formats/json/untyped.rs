@@ -44,7 +44,6 @@ pub enum DecimalMode {
 
 /// Debezium's `binary.handling.mode`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum BinaryMode {
     Base64,
     Hex,

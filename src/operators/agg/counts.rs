@@ -12,9 +12,7 @@ const FANOUT: usize = 32;
 
 /// An order-statistic B-tree from values to signed counts.
 pub enum OrderedCounts {
-    #[allow(missing_docs)]
     Leaf(Vec<(OrderedValue, i64)>),
-    #[allow(missing_docs)]
     Inner(Vec<CountSubtree>),
 }
 

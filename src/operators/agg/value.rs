@@ -50,9 +50,7 @@ pub struct ValueCodec {
 
 /// The values of a column. Entries at NULL positions are arbitrary.
 pub enum OrderedValues {
-    #[allow(missing_docs)]
     Fixed(Vec<i128>),
-    #[allow(missing_docs)]
     Bytes(arrow_row::Rows),
 }
 

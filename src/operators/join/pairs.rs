@@ -48,9 +48,7 @@ impl ProbeCursor {
 /// candidate.
 #[derive(Debug, Default)]
 pub struct CandidatePairs {
-    #[allow(missing_docs)]
     pub own: Vec<u32>,
-    #[allow(missing_docs)]
     pub other: Vec<u32>,
 }
 

@@ -13,7 +13,6 @@ pub struct TermStep {
     pub other: Option<usize>,
     /// Its state.
     pub tables: Vec<TableId>,
-    #[allow(missing_docs)]
     pub operator: Box<dyn Operator>,
 }
 

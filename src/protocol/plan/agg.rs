@@ -127,7 +127,6 @@ impl AggCall {
 
 /// The aggregate functions that have their own incremental form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs)]
 pub enum AggFunction {
     Count,
     Sum,

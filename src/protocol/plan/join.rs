@@ -83,12 +83,7 @@ pub enum IndexJoinTable {
     Current(TableId),
     /// A: another job's table, as far as it was backfilled. `progress` has rows
     /// `(vnode int32 key, position binary)`: the greatest table key streamed.
-    Backfilled {
-        #[allow(missing_docs)]
-        table: TableId,
-        #[allow(missing_docs)]
-        progress: TableId,
-    },
+    Backfilled { table: TableId, progress: TableId },
     /// A: no table has it in the order of the join key, so this operator writes one.
     Private(TableId),
 }
@@ -116,7 +111,6 @@ impl IndexJoinNode {
 
 /// Join types.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs)]
 pub enum JoinKind {
     Inner,
     Left,

@@ -173,7 +173,6 @@ pub async fn check_all_unique(
 /// A foreign key with both its tables. Values are those of the parent's columns unless a name says
 /// otherwise.
 #[derive(Clone, Debug)]
-#[allow(missing_docs)]
 pub struct ResolvedForeignKey {
     pub key: ForeignKey,
     pub child: Arc<Relation>,

@@ -50,7 +50,6 @@ pub struct CopyOptions {
 
 /// The columns that an option of COPY is for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum CopyColumns {
     #[default]
     None,

@@ -74,7 +74,6 @@ pub enum DdlStep {
     /// A catalog-only change.
     Change(CatalogChange),
     /// Drops relations, dependents first. With `cascade`, also dependents created since binding.
-    #[allow(missing_docs)]
     Drop { relations: Vec<ObjectId>, cascade: bool },
     /// Fills the new table.
     Load(Box<TableLoad>),
@@ -84,7 +83,6 @@ pub enum DdlStep {
     /// empty table can take its place.
     Clear(Box<DmlStatement>, Option<Box<eddyline_protocol::FragmentGraph>>),
     /// Checks all rows of a table.
-    #[allow(missing_docs)]
     Validate { table: ObjectId, rule: ValidationRule },
     /// Rebuilds relations.
     Replace(Box<ReplaceRelations>),

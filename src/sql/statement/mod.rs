@@ -214,7 +214,6 @@ impl SystemTables for NoSystemTables {
 
 /// A CDC statement. Privileges were checked when it was bound.
 #[derive(Clone, Debug)]
-#[allow(missing_docs)]
 pub enum CdcStatement {
     /// `CREATE TABLE .. (*) FROM`: the source's columns, and its key unless `has_key`, belong
     /// between the two parts of the statement.
@@ -554,7 +553,6 @@ pub struct ConflictClause {
 
 /// The session state that DISCARD resets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum DiscardTarget {
     All,
     Temporary,

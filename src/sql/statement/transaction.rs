@@ -4,7 +4,6 @@ use eddyline_types::ObjectId;
 
 /// A transaction control statement, or one that takes effect at commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum TransactionStatement {
     /// BEGIN, START TRANSACTION.
     Begin(TransactionModes),
@@ -47,7 +46,6 @@ pub enum TransactionStatement {
 
 /// The modes of BEGIN and SET TRANSACTION.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub struct TransactionModes {
     pub read_only: Option<bool>,
     pub isolation: Option<IsolationLevel>,
@@ -55,7 +53,6 @@ pub struct TransactionModes {
 
 /// An isolation level, weakest first. As in PostgreSQL, the first two behave alike.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[allow(missing_docs)]
 pub enum IsolationLevel {
     ReadUncommitted,
     #[default]
@@ -97,7 +94,6 @@ pub enum TableLock {
 
 /// What is done with a savepoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum SavepointKind {
     Set,
     Release,

@@ -17,7 +17,6 @@ pub use build::{ArrayBuilder, ObjectBuilder, parse};
 /// The type of a value. The discriminant is its first byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
-#[allow(missing_docs)]
 pub enum JsonKind {
     Null = 0,
     String = 1,

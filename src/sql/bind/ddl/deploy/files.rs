@@ -24,7 +24,6 @@ pub fn check_variables(sql: &str) -> Result<()> {
 
 /// What a statement creates. A relation's name is in parts, as written.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum DefinedName {
     Relation(Vec<String>),
     Function(Vec<String>),
