@@ -189,7 +189,7 @@ impl CallWorker {
         match self.suspects.first_key_value() {
             _ if !self.batches.is_empty() => {}
             Some(((due, _), _)) => {
-                drop(clock::timeout(due.saturating_duration_since(clock::now()), new).await)
+                let _ = clock::timeout(due.saturating_duration_since(clock::now()), new).await;
             }
             None => new.await,
         }

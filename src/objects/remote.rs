@@ -163,7 +163,7 @@ impl ObjectStorage {
         };
         match &written {
             Err(_) if timeout > TIMEOUT && start.elapsed() >= timeout => {
-                drop(remote.timeouts.fetch_add(1, Ordering::Relaxed))
+                remote.timeouts.fetch_add(1, Ordering::Relaxed);
             }
             Ok(()) if bytes.len() > PART_BYTES && start.elapsed() < TIMEOUT => {
                 remote.timeouts.store(0, Ordering::Relaxed)

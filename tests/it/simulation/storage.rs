@@ -181,7 +181,7 @@ impl World {
             match client.query(&format!("INSERT INTO t VALUES ({n}, {padding})")).await {
                 Ok(_) => drop(ledger.lock().acknowledged.insert(n)),
                 Err(error) if error.sqlstate() == SqlState::SERIALIZATION_FAILURE => {
-                    drop(ledger.lock().rolled_back.insert(n))
+                    ledger.lock().rolled_back.insert(n);
                 }
                 Err(error) => self.note(node, &format!("row {n}: {error}")),
             }
