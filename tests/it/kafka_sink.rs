@@ -70,6 +70,7 @@ async fn create_sinks(client: &Client, broker: &KafkaBroker) {
 
 /// Compares the topics with the tables.
 async fn check_topics(client: &Client, broker: &KafkaBroker) {
+    let int = |text: &str| text.parse::<i32>().expect("an integer");
     let mut events: Vec<i64> = broker
         .read("events")
         .iter()
@@ -88,8 +89,8 @@ async fn check_topics(client: &Client, broker: &KafkaBroker) {
         .iter()
         .map(|r| {
             (
-                json!({"id": r[0].parse::<i32>().unwrap()}).to_string(),
-                json!({"id": r[0].parse::<i32>().unwrap(), "part": r[1].parse::<i32>().unwrap(), "amount": r[2]}),
+                json!({"id": int(&r[0])}).to_string(),
+                json!({"id": int(&r[0]), "part": int(&r[1]), "amount": r[2]}),
             )
         })
         .collect();
@@ -108,12 +109,7 @@ async fn check_topics(client: &Client, broker: &KafkaBroker) {
     let sums = rows(client, "SELECT part, sum(amount) FROM t GROUP BY part").await;
     let sums: BTreeMap<String, Value> = sums
         .iter()
-        .map(|r| {
-            (
-                format!("{{\"part\":{}}}", r[0]),
-                json!({"part": r[0].parse::<i32>().unwrap(), "total": r[1]}),
-            )
-        })
+        .map(|r| (format!("{{\"part\":{}}}", r[0]), json!({"part": int(&r[0]), "total": r[1]})))
         .collect();
     assert_eq!(table(&broker.read("parts")), sums);
 
