@@ -480,7 +480,7 @@ async fn every_statement_has_a_rule_that_holds() {
 
 #[tokio::test]
 async fn every_route_has_a_rule_that_holds() {
-    let source = include_str!("../../../src/http/routes.rs").split_once("\n}").unwrap().0;
+    let source = include_str!("../../../src/http/routes.rs").split_once("\n}\n").unwrap().0;
     let paths = source.split('"').skip(1).step_by(2).filter(|text| text.starts_with('/'));
     assert_eq!(names(paths), names(ROUTES.iter().map(|rule| rule.0)));
     let fixture = Fixture::start().await;
