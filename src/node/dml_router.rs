@@ -1,5 +1,6 @@
 //! Routes DML writes and row lock requests to the node that has the table's queue.
 
+use super::abandoned_writes::AbandonedWrites;
 use super::locks::{LOCKS, LockStreamHeader, RemoteLockRequest, RemoteLockResponse, locks_lost};
 use super::services::{PeerPool, WRITE, WRONG_NODE};
 use arrow::array::BinaryArray;
@@ -49,6 +50,7 @@ struct DmlRouterInner {
     known: Mutex<BTreeMap<JobId, (NodeId, u64)>>,
     /// The last lock set number.
     last: AtomicU64,
+    abandoned: AbandonedWrites,
 }
 
 /// Larger writes use a stream instead of a call.
@@ -81,6 +83,7 @@ impl DmlRouter {
                 nodes,
                 known: Mutex::default(),
                 last: AtomicU64::new(0),
+                abandoned: AbandonedWrites::default(),
             }),
         }
     }
@@ -119,7 +122,9 @@ impl DmlRouterInner {
     /// `None`: nothing was written, and the table may be elsewhere.
     async fn write_to(&self, node: NodeId, payload: Bytes) -> Option<Result<WriteReceipt>> {
         let connection = self.connect(node).await?;
-        match connection.call(WRITE, payload, WRITE_WAIT).await {
+        let sender = connection.clone();
+        let write = Box::pin(async move { sender.call(WRITE, payload, WRITE_WAIT).await });
+        match self.abandoned.complete(write).await {
             Ok(answer) => Some(codec::decode(&answer)),
             Err(error) if error.sqlstate() == WRONG_NODE => None,
             Err(_) if connection.ended().is_some() => Some(Err(outcome_unknown())),
@@ -163,7 +168,7 @@ impl DmlSink for DmlRouter {
             };
             let payload = Bytes::from(chunk_bytes::encode_changes(&changes)?);
             if payload.len() > MAX_CALL_BYTES {
-                return self.locks(0).write_over_stream(job, &payload, Vec::new()).await;
+                return self.locks(0).write_over_stream(job, payload, Vec::new()).await;
             }
             let deadline = RetryDeadline::new();
             loop {
@@ -176,6 +181,10 @@ impl DmlSink for DmlRouter {
                 deadline.pause().await?;
             }
         })
+    }
+
+    fn wait_for_abandoned_writes(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.inner.abandoned.wait())
     }
 
     fn remote_locks(&self, session: i32) -> Option<Box<dyn RemoteLocks>> {
@@ -246,7 +255,7 @@ impl RemoteLockClient {
     async fn write_over_stream(
         &mut self,
         job: JobId,
-        changes: &[u8],
+        changes: Bytes,
         others: Vec<u64>,
     ) -> Result<WriteReceipt> {
         // A node that has lost the table may be about to stop, and a write to it would have an
@@ -266,9 +275,16 @@ impl RemoteLockClient {
                 deadline.pause().await?;
             }
         }
-        let stream = self.stream.as_mut().ok_or_else(locks_lost)?;
         let request = codec::encode(&RemoteLockRequest::Write { others: others.clone() })?;
-        match round_trip::<Result<WriteReceipt>>(stream, &[&request, changes]).await {
+        let mut stream = self.stream.take().ok_or_else(locks_lost)?;
+        let write = Box::pin(async move {
+            let answer =
+                round_trip::<Result<WriteReceipt>>(&mut stream, &[&request, &changes]).await;
+            (stream, answer)
+        });
+        let (stream, answer) = self.queues.inner.abandoned.complete(write).await;
+        self.stream = Some(stream);
+        match answer {
             Ok(answer) => {
                 self.is_holding = true;
                 self.joined.extend(others);
@@ -358,7 +374,7 @@ impl RemoteLocks for RemoteLockClient {
             let Some((table, _)) = changes.first() else { return Ok(WriteReceipt::default()) };
             self.write_over_stream(
                 JobId::from(*table),
-                &chunk_bytes::encode_changes(&changes)?,
+                chunk_bytes::encode_changes(&changes)?.into(),
                 others,
             )
             .await

@@ -197,6 +197,9 @@ impl LockService {
                         .next_long()
                         .await?
                         .ok_or_else(|| Error::internal("a write without changes"))?;
+                    if failpoint::hit("locks.slow_write") {
+                        clock::sleep(5 * RETRY_INTERVAL).await;
+                    }
                     let written = self
                         .write(owner, slot, others, chunk_bytes::decode_changes(&changes)?)
                         .await;

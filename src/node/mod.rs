@@ -7,6 +7,7 @@
 //! `store_service` and `stats` (calls between nodes); `connectors`, `memory`, `retention` and
 //! `system` (background tasks).
 
+mod abandoned_writes;
 mod backups;
 mod compactor;
 mod connector_options;

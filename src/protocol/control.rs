@@ -215,6 +215,12 @@ pub trait DmlSink: Send + Sync + 'static {
     /// included.
     fn write(&self, changes: Vec<(ObjectId, DmlChanges)>) -> BoxFuture<'_, Result<WriteReceipt>>;
 
+    /// Waits until no write whose future was dropped can still enter an epoch. A write within the
+    /// process ends with its future.
+    fn wait_for_abandoned_writes(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::ready(()))
+    }
+
     /// An empty lock set for a session, held on the tables' node; `None` if this process manages
     /// locks locally.
     fn remote_locks(&self, _session: i32) -> Option<Box<dyn RemoteLocks>> {

@@ -90,6 +90,25 @@ def test_a_commit_keeps_its_locks_when_its_client_disconnects(tmp_path, transact
     ]
 
 
+def test_advisory_locks_wait_for_a_write_that_is_still_on_its_way(tmp_path):
+    cluster = Cluster(
+        tmp_path,
+        ("meta-0", "compute-0", "frontend-0"),
+        EDDYLINE_FAILPOINTS="locks.slow_write=error(1)",
+    )
+    issue = "BEGIN; SELECT pg_advisory_xact_lock(1); INSERT INTO tickets SELECT count(*) FROM tickets"
+    with contextlib.closing(connect(cluster.urls[0])) as first:
+        first.execute("CREATE TABLE tickets (number int)")
+        first.execute(issue)
+        first.pgconn.send_query(b"COMMIT")
+        time.sleep(0.1)
+    with connect(cluster.urls[0]) as second:
+        second.execute(f"{issue}; COMMIT")
+        time.sleep(0.6)
+        numbers = second.execute("SELECT number FROM tickets ORDER BY 1").fetchall()
+        assert numbers == [(0,), (1,)]
+
+
 def test_advisory_locks_wait_for_the_commit_of_a_killed_frontend(tmp_path):
     cluster = Cluster(
         tmp_path,

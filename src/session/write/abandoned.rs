@@ -68,6 +68,7 @@ impl AbandonedCommit {
         let coordinator = frontend.coordinator();
         match self {
             AbandonedCommit::Rows { table, .. } => {
+                frontend.dml().wait_for_abandoned_writes().await;
                 let receipt = frontend.dml().write(vec![(table, DmlChanges::default())]).await?;
                 let Some((job, generation)) = receipt.jobs.first().copied() else { return Ok(()) };
                 coordinator.wait_collected(job, generation, receipt.epoch).await
