@@ -189,7 +189,7 @@ async fn forward_messages(
         .await
         .unwrap_or_else(|| Err(Error::unavailable("timed out waiting for a response")))?;
     let mut stream = connection.open(EXCHANGE, Bytes::new(), OPEN_TIMEOUT).await?;
-    let peer_codec = stream.codec;
+
     let (sending, mut receiving) = stream.split();
     // Dropped on exit, which releases the credits of a broken link.
     let unacked: Mutex<HashMap<u64, CreditPermit>> = Mutex::default();
@@ -213,10 +213,7 @@ async fn forward_messages(
                     write(&sending, &ExchangeHeader::Chunk { to, channel, number }, &rows).await?;
                 }
                 ChannelMessage::Watermarks(watermarks) => {
-                    let watermarks = watermarks
-                        .iter()
-                        .map(|watermark| watermark.for_codec(peer_codec))
-                        .collect();
+                    let watermarks = watermarks.to_vec();
                     write(&sending, &ExchangeHeader::Watermarks { to, channel, watermarks }, &[])
                         .await?;
                 }

@@ -140,7 +140,7 @@ impl CallWorker {
             .is_ok()
         {
             self.queue.open();
-            self.shard_registry.wake(self.job, None);
+            self.shard_registry.wake(self.job);
         }
     }
 
@@ -309,7 +309,7 @@ impl CallWorker {
 
     fn answer(&self, answers: impl IntoIterator<Item = (CallDigest, Result<ArrayRef>)>) {
         self.queue.answer(answers);
-        self.shard_registry.wake(self.job, None);
+        self.shard_registry.wake(self.job);
     }
 
     /// Shows the job as stalled.

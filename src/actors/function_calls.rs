@@ -70,7 +70,7 @@ impl FunctionCaller {
                 if let Some(open) = open
                     && channel.answer(generation, self.results(&open, generation).await)
                 {
-                    self.shard_registry.wake(self.job, None);
+                    self.shard_registry.wake(self.job);
                 }
                 std::future::pending().await
             };

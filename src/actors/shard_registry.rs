@@ -307,11 +307,9 @@ impl ShardRegistry {
         let _ = self.events.send(event);
     }
 
-    /// Notifies meta that a job has new rows. `after`: the last barrier before them.
-    pub fn wake(&self, job: JobId, after: Option<Epoch>) {
-        let after = after
-            .filter(|_| self.store.snapshot().version().codec >= eddyline_protocol::codec::PACKED);
-        self.report(ExecutorEvent::Wake { job, after });
+    /// Notifies meta that a job has new rows.
+    pub fn wake(&self, job: JobId) {
+        self.report(ExecutorEvent::Wake { job, after: None });
     }
 
     /// The dispatcher of an edge for one shard; `None` if the receiving job was dropped

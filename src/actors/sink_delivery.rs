@@ -22,7 +22,6 @@ use eddyline_connect::{
 };
 use eddyline_env::clock;
 use eddyline_protocol::cdc::AUTO_SCHEMA_CHANGE;
-use eddyline_protocol::codec::ONLINE_CHANGES;
 use eddyline_protocol::fault::{RelationFault, TARGET_DIVERGED};
 use eddyline_protocol::plan::{SinkLog, SinkNode, change};
 use eddyline_protocol::watermark::UNKNOWN;
@@ -168,9 +167,7 @@ impl SinkDelivery {
                 Err(error) = self.deliver() => error,
             };
             let config = self.shard_registry.config();
-            if error.sqlstate() == TARGET_DIVERGED
-                && config.catalog.borrow().codec >= ONLINE_CHANGES
-            {
+            if error.sqlstate() == TARGET_DIVERGED {
                 while (config.alter_sink)(self.relation, SinkRequest::Diverged(with_hint(&error)))
                     .await
                     .is_err()
@@ -518,12 +515,11 @@ impl SinkDelivery {
     fn text_views(&self) -> Vec<usize> {
         let catalog = self.shard_registry.config().catalog.borrow().clone();
         let is_text = |at: usize| {
-            catalog.codec < eddyline_protocol::codec::EXTENDED_TYPES
-                || catalog
-                    .relations
-                    .get(&self.relation)
-                    .and_then(|sink| sink.columns.get(at))
-                    .is_some_and(|column| column.sql_type() == eddyline_types::SqlType::Text)
+            catalog
+                .relations
+                .get(&self.relation)
+                .and_then(|sink| sink.columns.get(at))
+                .is_some_and(|column| column.sql_type() == eddyline_types::SqlType::Text)
         };
         let columns = &self.node.spec.columns;
         (0..columns.len())
@@ -558,7 +554,7 @@ impl SinkDelivery {
             }
             kinds[versions].fill(change::SKIPPED);
         }
-        self.shard_registry.wake(self.relation.into(), None);
+        self.shard_registry.wake(self.relation.into());
         SinkChanges { kinds: kinds.into(), ..changes }
     }
 
@@ -571,7 +567,7 @@ impl SinkDelivery {
             .is_recorded(self.shard_registry.store().snapshot().committed(self.progress.id))
         {
             if self.stats.handover.unrecorded() > 0 {
-                self.shard_registry.wake(self.relation.into(), None);
+                self.shard_registry.wake(self.relation.into());
             }
             if let Some(Err(_)) = clock::timeout(INITIAL_BACKOFF, versions.changed()).await {
                 return std::future::pending().await;

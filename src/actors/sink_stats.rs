@@ -3,7 +3,7 @@
 use crate::stats::get;
 use eddyline_connect::with_hint;
 use eddyline_operators::SinkLogProgress;
-use eddyline_protocol::codec::{added_in, since};
+use eddyline_protocol::codec::since;
 use eddyline_types::{Error, JobId};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -41,7 +41,7 @@ pub struct SinkDetail {
     /// The error that currently blocks delivery.
     pub error: Option<String>,
     /// Stopped until the user resumes or alters the sink.
-    #[serde(deserialize_with = "since::<12, _, _>", serialize_with = "added_in::<12, _, _>")]
+    #[serde(deserialize_with = "since::<12, _, _>")]
     pub is_stopped: bool,
 }
 

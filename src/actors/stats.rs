@@ -1,7 +1,7 @@
 //! Shard and operator statistics. Written by the shard's task, read by the system catalog and the
 //! metrics.
 
-use eddyline_protocol::codec::{added_in, since};
+use eddyline_protocol::codec::since;
 use eddyline_protocol::control::JobStats;
 use eddyline_protocol::watermark::WatermarkStatus;
 use serde::{Deserialize, Serialize};
@@ -142,7 +142,7 @@ pub struct OperatorDetail {
     pub busy_micros: u64,
     pub state_rows: u64,
     pub state_bytes: u64,
-    #[serde(deserialize_with = "since::<13, _, _>", serialize_with = "added_in::<13, _, _>")]
+    #[serde(deserialize_with = "since::<13, _, _>")]
     pub watermarks: Vec<WatermarkStatus>,
 }
 

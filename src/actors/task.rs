@@ -415,8 +415,7 @@ impl ShardTask {
     fn enter(&mut self, rows: usize, wakes: bool) {
         if !self.woke && (rows > 0 || wakes) {
             self.woke = true;
-            self.shard_registry
-                .wake(self.identity.job, self.started.then(|| Epoch(get(&self.ctx.stats.epoch))));
+            self.shard_registry.wake(self.identity.job);
         }
         self.entered += rows as u64;
         add(&self.ctx.stats.rows_in, rows as u64);

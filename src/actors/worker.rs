@@ -13,7 +13,7 @@ use crate::sink_delivery::{AlterSink, OpenSink, SinkDetail, default_sink_opener}
 use crate::stats::{ShardDetail, add_to_job, get};
 use async_trait::async_trait;
 use eddyline_env::{simulation, spawn};
-use eddyline_protocol::codec::{added_in, since};
+use eddyline_protocol::codec::since;
 use eddyline_protocol::control::{
     BuildRequest, DmlChanges, DmlSink, ExecutorEvent, ShardExecutor, StatsByJob, WriteReceipt,
 };
@@ -104,7 +104,7 @@ pub struct SourceDetail {
     /// The split's end offset, if known.
     pub end: Option<String>,
     /// The error that currently blocks the reader.
-    #[serde(deserialize_with = "since::<12, _, _>", serialize_with = "added_in::<12, _, _>")]
+    #[serde(deserialize_with = "since::<12, _, _>")]
     pub outage: Option<String>,
 }
 
@@ -299,8 +299,6 @@ impl ShardRegistry {
 
     /// Statistics by job.
     pub fn stats(&self) -> StatsByJob {
-        let has_backfill_stats =
-            self.config().catalog.borrow().codec >= eddyline_protocol::codec::ONLINE_CHANGES;
         let registry = self.entries();
         let mut stats = StatsByJob::new();
         for fragment in registry.fragments.values() {
@@ -309,11 +307,7 @@ impl ShardRegistry {
                 .shards
                 .iter()
                 .for_each(|s| add_to_job(job, &s.stats, fragment.is_entry, fragment.is_output));
-            fragment
-                .shards
-                .iter()
-                .filter(|_| has_backfill_stats)
-                .for_each(|s| job.backfill.merge(*s.stats.backfill.lock()));
+            fragment.shards.iter().for_each(|s| job.backfill.merge(*s.stats.backfill.lock()));
         }
         stats
     }

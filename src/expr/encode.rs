@@ -6,8 +6,6 @@
 //! of kind `Corruption`: the job must then be planned again from its SQL text.
 
 use crate::errors::from_datafusion;
-use crate::functions::is_text_search_function;
-use crate::index_terms::INDEX_TERMS;
 use crate::registry;
 use crate::walk::WalkTree;
 use arrow::datatypes::{Field, Schema};
@@ -15,45 +13,13 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema};
 use datafusion::logical_expr::Expr;
 use datafusion_proto::bytes::Serializeable;
-use eddyline_types::nested::has_leaf;
-use eddyline_types::text_search::is_text_search;
-use eddyline_types::vector::is_halfvec;
 use eddyline_types::{Error, Result, SqlState};
 
-/// The newest version of the encoding. Each has more types and functions than the one before, which
-/// is written where it suffices.
+/// The newest version that is read. Versions 1 to 4 have the same layout: release 027af10 wrote the
+/// later ones to keep new functions from older nodes.
 const VERSION: u8 = 4;
-/// Parts of the names of the functions that came with version 2.
-const NEWER_FUNCTIONS: [&str; 7] = [
-    crate::functions::REVISED,
-    "eddy_numeric_",
-    "eddy_canonical",
-    "eddy_try_cast",
-    "eddy_json_",
-    "timetz",
-    "range",
-];
-
-fn version_of(expr: &Expr) -> u8 {
-    let is_newer = |part: &Expr| match part {
-        Expr::Literal(value, _) => eddyline_types::sql_types::is_extended(&value.data_type()),
-        Expr::ScalarFunction(call) => NEWER_FUNCTIONS.iter().any(|name| call.name().contains(name)),
-        _ => false,
-    };
-    let needs_text_search = |part: &Expr| match part {
-        Expr::Literal(value, _) => has_leaf(&value.data_type(), &is_text_search),
-        Expr::ScalarFunction(call) => {
-            is_text_search_function(call.name())
-                || ["eddy_ts_config", INDEX_TERMS].contains(&call.name())
-        }
-        _ => false,
-    };
-    let needs_halfvec = |part: &Expr| matches!(part, Expr::Literal(value, _) if has_leaf(&value.data_type(), &is_halfvec));
-    if expr.has(needs_halfvec) {
-        return 4;
-    }
-    if expr.has(needs_text_search) { 3 } else { 1 + u8::from(expr.has(is_newer)) }
-}
+/// The version that is written.
+const LAYOUT: u8 = 1;
 
 /// The name of the column at a position in an encoded expression.
 pub fn column_name(position: usize) -> String {
@@ -91,7 +57,7 @@ pub fn encode_positional(expr: &Expr) -> Result<Vec<u8>> {
         }
     })?;
     let mut bytes = Vec::with_capacity(body.len() + 1);
-    bytes.push(version_of(expr));
+    bytes.push(LAYOUT);
     bytes.extend_from_slice(&body);
     Ok(bytes)
 }

@@ -224,11 +224,6 @@ impl RemoteLockClient {
         Ok(connection.open(LOCKS, codec::encode(&self.opening)?.into(), RETRY_TIMEOUT).await.ok())
     }
 
-    /// Whether every node knows the requests for loads, shared rows and versions.
-    fn has_codec_17(&self) -> bool {
-        self.queues.inner.meta.catalog().codec >= codec::INCREMENTAL_COMMITS
-    }
-
     async fn request_lock(&mut self, job: JobId, request: Vec<u8>) -> Result<bool> {
         let deadline = RetryDeadline::new();
         let locked: RemoteLockResponse = loop {
@@ -318,20 +313,14 @@ impl RemoteLocks for RemoteLockClient {
                 LockTarget::Rows(keys) => {
                     RemoteLockRequest::Lock { table, keys: keys.map(listed), waits }
                 }
-                LockTarget::SharedRows(keys) if self.has_codec_17() => {
+                LockTarget::SharedRows(keys) => {
                     RemoteLockRequest::LockShared { table, keys: listed(keys), waits }
                 }
-                LockTarget::SharedRows(keys) => {
-                    RemoteLockRequest::Lock { table, keys: Some(listed(keys)), waits }
-                }
-                LockTarget::Load(rows) if self.has_codec_17() => {
+
+                LockTarget::Load(rows) => {
                     RemoteLockRequest::LockLoad { table, rows: rows.to_vec(), waits }
                 }
-                LockTarget::Load(_) => RemoteLockRequest::Lock { table, keys: None, waits },
-                // Earlier releases have no named locks, so the whole table is locked instead.
-                _ if !self.queues.inner.meta.has_name_locks() => {
-                    RemoteLockRequest::Lock { table, keys: None, waits }
-                }
+
                 LockTarget::Shared(names) => RemoteLockRequest::LockNames {
                     table,
                     names: listed(names),
@@ -357,7 +346,7 @@ impl RemoteLocks for RemoteLockClient {
     ) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move {
             let request = codec::encode(&RemoteLockRequest::CheckVersions { table, rows, since })?;
-            Ok(self.has_codec_17() && !self.request_lock(table.into(), request).await?)
+            Ok(!self.request_lock(table.into(), request).await?)
         })
     }
 

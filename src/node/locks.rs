@@ -60,7 +60,7 @@ pub enum RemoteLockRequest {
         /// Other lock sets of the same session that protect the write.
         others: Vec<u64>,
     },
-    /// Answered by [`RemoteLockResponse`]. Needs codec version 15.
+    /// Answered by [`RemoteLockResponse`].
     LockNames {
         table: ObjectId,
         /// See [`LockTarget::Shared`].
@@ -69,12 +69,12 @@ pub enum RemoteLockRequest {
         /// Waits for conflicting locks instead of giving up.
         waits: bool,
     },
-    /// See [`LockTarget::Load`]. Answered by [`RemoteLockResponse`]. Needs codec version 17.
+    /// See [`LockTarget::Load`]. Answered by [`RemoteLockResponse`].
     LockLoad { table: ObjectId, rows: Vec<u64>, waits: bool },
     /// Answered by a [`RemoteLockResponse`] that is locked unless one of the rows was written
-    /// since. Needs codec version 17.
+    /// since.
     CheckVersions { table: ObjectId, rows: Vec<u64>, since: (u64, Epoch) },
-    /// See [`LockTarget::SharedRows`]. Answered by [`RemoteLockResponse`]. Needs codec version 17.
+    /// See [`LockTarget::SharedRows`]. Answered by [`RemoteLockResponse`].
     LockShared { table: ObjectId, keys: Vec<Vec<u8>>, waits: bool },
 }
 

@@ -125,6 +125,7 @@ impl NodeContext {
             error = meta.wait_halted() => return Err(plain(error)),
         }
         meta.wait_known(JOIN_WAIT).await.map_err(plain)?;
+        meta.wait_for_earlier_upgrade(JOIN_WAIT).await.map_err(plain)?;
         if let Some(member) = member {
             member.wait_voter().await;
         }

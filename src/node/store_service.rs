@@ -77,12 +77,12 @@ impl StorePool {
         &self.store
     }
 
-    /// The other nodes with one of these roles. None while a node of an earlier release takes part.
+    /// The other nodes with one of these roles.
     fn others(&self, roles: &[NodeRole]) -> Vec<NodeId> {
-        let is_enabled = self.meta.version().codec >= codec::DISTRIBUTED_COMPACTION;
-        let nodes = self.meta.nodes().into_iter().filter(|(id, node)| {
-            is_enabled && *id != self.node && roles.iter().any(|role| node.has_role(*role))
-        });
+        let nodes =
+            self.meta.nodes().into_iter().filter(|(id, node)| {
+                *id != self.node && roles.iter().any(|role| node.has_role(*role))
+            });
         nodes.map(|(id, _)| id).collect()
     }
 

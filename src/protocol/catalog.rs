@@ -48,7 +48,6 @@ pub struct ColumnDef {
     /// Name, as folded or quoted.
     pub name: String,
     /// How its values are stored.
-    #[serde(serialize_with = "crate::codec::data_type")]
     pub data_type: DataType,
     pub nullable: bool,
     /// Not shown by `SELECT *`, DESCRIBE or `\d`: row ids and other internal keys.
@@ -72,50 +71,29 @@ pub struct ColumnDef {
     #[serde(deserialize_with = "crate::codec::since::<4, _, _>")]
     pub history: Vec<(ObjectId, Option<String>)>,
     /// Details of the declared type beyond `data_type` and `length`.
-    #[serde(
-        deserialize_with = "crate::codec::since::<12, _, _>",
-        serialize_with = "crate::codec::added_in::<12, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<12, _, _>")]
     pub declared: Option<Arc<crate::declared_type::DeclaredType>>,
     /// Set if ADD COLUMN gave existing rows a value: its SQL text, which is empty unless it was a
     /// default. Older snapshots read it.
-    #[serde(
-        deserialize_with = "crate::codec::since::<17, _, _>",
-        serialize_with = "crate::codec::added_in::<17, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<17, _, _>")]
     pub missing_value: Option<String>,
     /// Set instead if ADD COLUMN wrote no rows: see [`crate::initial_default`].
-    #[serde(
-        deserialize_with = "crate::codec::since::<19, _, _>",
-        serialize_with = "crate::codec::added_in::<19, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<19, _, _>")]
     pub initial_default: Option<String>,
     /// When a column with an initial default was committed, in Unix milliseconds. Time travel reads
     /// NULL before that.
-    #[serde(
-        deserialize_with = "crate::codec::since::<19, _, _>",
-        serialize_with = "crate::codec::added_in::<19, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<19, _, _>")]
     pub added_ms: u64,
     /// The built-in type of its values or elements, where the other fields do not imply it. Read it
     /// through [`ColumnDef::sql_type`].
-    #[serde(
-        deserialize_with = "crate::codec::since::<20, _, _>",
-        serialize_with = "crate::codec::added_in::<20, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<20, _, _>")]
     pub scalar_type: Option<eddyline_types::SqlType>,
     /// In the relation's key, equal values such as `1.0` and `1.00` are one. Columns of earlier
     /// releases tell them apart.
-    #[serde(
-        deserialize_with = "crate::codec::since::<21, _, _>",
-        serialize_with = "crate::codec::added_in::<21, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<21, _, _>")]
     pub has_canonical_keys: bool,
     /// The domain of its values or elements. The other fields describe the base type.
-    #[serde(
-        deserialize_with = "crate::codec::since::<22, _, _>",
-        serialize_with = "crate::codec::added_in::<22, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<22, _, _>")]
     pub domain: Option<Arc<crate::domain_type::DomainType>>,
 }
 
@@ -203,10 +181,7 @@ pub struct IndexDef {
     /// one.
     pub columns: Vec<usize>,
     /// Expressions, a predicate, uniqueness.
-    #[serde(
-        deserialize_with = "crate::codec::since::<15, _, _>",
-        serialize_with = "crate::codec::added_in::<15, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<15, _, _>")]
     pub details: IndexDetails,
 }
 
@@ -282,10 +257,7 @@ pub struct ConnectorSpec {
     pub key: Vec<usize>,
     /// The relation has a watermark: its readers report each split's progress, also while nothing
     /// arrives.
-    #[serde(
-        deserialize_with = "crate::codec::since::<13, _, _>",
-        serialize_with = "crate::codec::added_in::<13, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<13, _, _>")]
     pub has_watermark: bool,
 }
 
@@ -378,28 +350,16 @@ pub struct Relation {
     #[serde(deserialize_with = "crate::codec::since::<10, _, _>")]
     pub subscription: Option<Subscription>,
     /// Release 7d7718c created it, and it still has that release's column types and plan.
-    #[serde(
-        deserialize_with = "crate::codec_1::needs_migration",
-        serialize_with = "crate::codec::added_in::<11, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec_1::needs_migration")]
     pub needs_migration: bool,
     /// Its watermarks and retention period.
-    #[serde(
-        deserialize_with = "crate::codec::since::<13, _, _>",
-        serialize_with = "crate::codec::added_in::<13, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<13, _, _>")]
     pub time: crate::plan::EventTime,
     /// A table's constraints.
-    #[serde(
-        deserialize_with = "crate::codec::since::<15, _, _>",
-        serialize_with = "crate::codec::added_in::<15, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<15, _, _>")]
     pub rules: TableConstraints,
     /// What the names in `query` refer to. Read it with [`Catalog::inputs_of`].
-    #[serde(
-        deserialize_with = "crate::codec::since::<19, _, _>",
-        serialize_with = "crate::codec::added_in::<19, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<19, _, _>")]
     pub inputs: Vec<BoundInput>,
 }
 
@@ -474,10 +434,7 @@ pub struct Job {
     /// Number of shards of its parallel fragments.
     pub parallelism: u32,
     pub graph: Arc<FragmentGraph>,
-    #[serde(
-        deserialize_with = "crate::codec::since::<19, _, _>",
-        serialize_with = "crate::codec::added_in::<19, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<19, _, _>")]
     pub options: crate::backfill::JobOptions,
 }
 
@@ -518,59 +475,32 @@ pub struct Catalog {
     pub followed: BTreeMap<ObjectId, u64>,
     /// Sources that are applying one transaction over several epochs. Queries and sinks over their
     /// tables wait.
-    #[serde(
-        deserialize_with = "crate::codec::since::<14, _, _>",
-        serialize_with = "crate::codec::added_in::<14, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<14, _, _>")]
     pub incomplete: BTreeSet<ObjectId>,
     /// Relations of open transactions. Their jobs run, but name lookup skips them.
-    #[serde(
-        deserialize_with = "crate::codec::since::<15, _, _>",
-        serialize_with = "crate::codec::added_in::<15, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<15, _, _>")]
     pub staged: BTreeMap<ObjectId, StagingOwner>,
     /// By name, without the default one.
-    #[serde(
-        deserialize_with = "crate::codec::since::<15, _, _>",
-        serialize_with = "crate::codec::added_in::<15, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<15, _, _>")]
     pub databases: BTreeMap<String, DatabaseDef>,
     /// NOTIFY messages that frontends deliver to listening sessions.
-    #[serde(
-        deserialize_with = "crate::codec::since::<15, _, _>",
-        serialize_with = "crate::codec::added_in::<15, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<15, _, _>")]
     pub notifications: NotificationLog,
     /// The codec version that all nodes read, which decides what new plans may contain. 0 before
     /// version 16.
-    #[serde(
-        deserialize_with = "crate::codec::since::<16, _, _>",
-        serialize_with = "crate::codec::added_in::<16, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<16, _, _>")]
     pub codec: u8,
     /// The restores in this database's past, oldest first.
-    #[serde(
-        deserialize_with = "crate::codec::since::<18, _, _>",
-        serialize_with = "crate::codec::added_in::<18, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<18, _, _>")]
     pub forks: Vec<Arc<crate::timeline::TimelineFork>>,
     /// Replaced tables and materialized views, by their IDs, while statements or change feeds may
     /// read them.
-    #[serde(
-        deserialize_with = "crate::codec::since::<19, _, _>",
-        serialize_with = "crate::codec::added_in::<19, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<19, _, _>")]
     pub replaced: BTreeMap<ObjectId, Arc<crate::replacement::ReplacedRelation>>,
     /// The newest failures of background jobs.
-    #[serde(
-        deserialize_with = "crate::codec::since::<19, _, _>",
-        serialize_with = "crate::codec::added_in::<19, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<19, _, _>")]
     pub failed_jobs: BTreeMap<ObjectId, Arc<crate::backfill::FailedJob>>,
-    #[serde(
-        deserialize_with = "crate::codec::since::<19, _, _>",
-        serialize_with = "crate::codec::added_in::<19, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<19, _, _>")]
     pub faults: BTreeMap<ObjectId, crate::fault::RelationFault>,
 }
 

@@ -72,20 +72,11 @@ pub fn decode(bytes: impl Into<Buffer>) -> Result<Chunk> {
 struct EncodedChanges {
     inserts: Vec<Vec<u8>>,
     changes: Vec<Vec<u8>>,
-    #[serde(
-        deserialize_with = "crate::codec::since::<15, _, _>",
-        serialize_with = "crate::codec::added_in::<15, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<15, _, _>")]
     generation: Option<u64>,
-    #[serde(
-        deserialize_with = "crate::codec::since::<17, _, _>",
-        serialize_with = "crate::codec::added_in::<17, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<17, _, _>")]
     watermark: crate::watermark::WatermarkEffect,
-    #[serde(
-        deserialize_with = "crate::codec::since::<17, _, _>",
-        serialize_with = "crate::codec::added_in::<17, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<17, _, _>")]
     warnings: Vec<crate::ErrorRecord>,
 }
 

@@ -1,60 +1,22 @@
 //! Serialization for the Raft log and snapshots: one version byte, then bincode.
 //!
-//! A new field declares its first version with [`since`]; older records are read with the field's
-//! default. A value is written in the oldest version that can hold it (see [`added_in`]), so nodes
-//! of the previous release read everything until meta enables a newer version, which it does when
-//! every node's handshake has announced it.
+//! A field declares its first version with [`since`]; older records are read with the field's
+//! default. A record is written in [`LAST_RELEASE`] unless it holds something newer (see
+//! [`added_in`]), so nodes of the last release read everything during a rolling upgrade.
 //!
 //! bincode 2 is no longer maintained: it is used in this one module only, so that it can be
 //! replaced by a version bump.
 
-use arrow::datatypes::DataType;
-use eddyline_types::nested::has_leaf;
-use eddyline_types::text_search::is_text_search;
-use eddyline_types::{Error, Result, sql_types};
+use eddyline_types::{Error, Result};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::cell::Cell;
 
-/// The newest version. All from 1 on are read.
+/// The version of this release. All from 1 on are read.
 pub const VERSION: u8 = 26;
-/// From this version on, SSTs have packed blocks and plans may have partial and shared operators.
-pub const PACKED: u8 = 16;
-/// From this version on, each database has its own privileges and default privileges.
-pub const DATABASE_PRIVILEGES: u8 = 17;
-/// From this version on, small checkpoints travel in the Raft log, and a barrier skips the jobs
-/// that have not changed.
-pub const INCREMENTAL_COMMITS: u8 = 17;
-/// From this version on, SSTs have column groups and sizes per table.
-pub const COLUMN_GROUPS: u8 = 18;
-/// From this version on, nodes serve compactions, cache refills and store statistics, and VACUUM
-/// FULL goes through meta.
-pub const DISTRIBUTED_COMPACTION: u8 = 18;
-/// From this version on, backups have their time, and the catalog records restores.
-pub const TIMELINES: u8 = 18;
-/// From this version on, definitions have bound inputs, dependents survive a replacement, and
-/// backfills resume.
-pub const ONLINE_CHANGES: u8 = 19;
-/// From this version on, a column keeps a type that shares its storage with another, such as
-/// `varchar` or `json`.
-pub const SCALAR_TYPES: u8 = 20;
-/// From this version on, `numeric` has a scale per value, `json` keeps its text, keys use SQL
-/// equality, and `timetz` and ranges exist.
-pub const EXTENDED_TYPES: u8 = 21;
-/// From this version on, domains exist, objects move between schemas, and plans may pad arrays of
-/// `char(n)`.
-pub const DOMAINS: u8 = 22;
-/// From this version on, a table may be distributed by a prefix of its primary key, and SSTs have
-/// zone maps.
-pub const PREFIX_DISTRIBUTION: u8 = 23;
-/// From this version on, `tsvector`, `tsquery` and GIN indexes exist.
-pub const TEXT_SEARCH: u8 = 24;
-/// From this version on, functions in other languages, chat models and `halfvec` exist.
-pub const PROCEDURAL_FUNCTIONS: u8 = 25;
-/// From this version on, each definition of such a function has a revision.
-pub const FUNCTION_REVISIONS: u8 = 26;
-/// The oldest that is written. Release b363a0d reads no later one.
-pub const BASELINE: u8 = 10;
+/// The version of release 027af10: the oldest that is written, and that a node of the same cluster
+/// may have.
+pub const LAST_RELEASE: u8 = 26;
 /// Part of every error about an unknown, higher format version.
 pub const NEWER: &str = "was written by a newer release of Eddyline";
 
@@ -103,51 +65,6 @@ pub fn variant<const FIRST: u8, S: Serializer>(
     needs::<FIRST, _, _>(&(), serializer)
 }
 
-fn require_type(of: &DataType) {
-    if has_leaf(of, &eddyline_types::vector::is_halfvec) {
-        WRITING.set(WRITING.get().max(PROCEDURAL_FUNCTIONS));
-    }
-    if sql_types::is_extended(of) {
-        WRITING.set(WRITING.get().max(if has_leaf(of, &is_text_search) {
-            TEXT_SEARCH
-        } else {
-            EXTENDED_TYPES
-        }));
-    }
-}
-
-/// For `#[serde(serialize_with = "...")]`: a type, which may need [`EXTENDED_TYPES`] or a later
-/// version.
-pub fn data_type<S: Serializer>(
-    of: &DataType,
-    serializer: S,
-) -> std::result::Result<S::Ok, S::Error> {
-    require_type(of);
-    of.serialize(serializer)
-}
-
-/// The same for several types.
-pub fn named_types<S: Serializer>(
-    all: &[(String, DataType)],
-    serializer: S,
-) -> std::result::Result<S::Ok, S::Error> {
-    all.iter().for_each(|(_, of)| require_type(of));
-    all.serialize(serializer)
-}
-
-/// The same for an encoded expression, whose first byte is its own version.
-pub fn expression<S: Serializer>(
-    bytes: &[u8],
-    serializer: S,
-) -> std::result::Result<S::Ok, S::Error> {
-    match bytes.first() {
-        None | Some(..2) => bytes.serialize(serializer),
-        Some(2) => needs::<EXTENDED_TYPES, _, _>(&bytes, serializer),
-        Some(3) => needs::<TEXT_SEARCH, _, _>(&bytes, serializer),
-        Some(4..) => needs::<PROCEDURAL_FUNCTIONS, _, _>(&bytes, serializer),
-    }
-}
-
 /// The error for a file that cannot be decoded: it is damaged, unless the reason says that it is
 /// [`NEWER`].
 pub fn unreadable(what: impl std::fmt::Display, reason: impl std::fmt::Display) -> Error {
@@ -186,7 +103,7 @@ pub mod byte_string {
 
 /// Encodes a value.
 pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>> {
-    WRITING.set(BASELINE);
+    WRITING.set(LAST_RELEASE);
     loop {
         let mut bytes = vec![WRITING.get()];
         bincode::serde::encode_into_std_write(value, &mut bytes, bincode::config::standard())
@@ -255,11 +172,10 @@ mod tests {
 
     #[test]
     fn a_value_is_written_in_the_oldest_version_that_holds_it() {
-        let plain = crate::StoreVersion::default();
-        assert_eq!(encode(&plain).unwrap(), [10, 0, 0, 0, 0, 0], "as b363a0d writes it");
-        let both = vec![plain.clone(), plain.fenced(&crate::fence::CommitFence::default())];
-        let bytes = encode(&both).unwrap();
-        assert_eq!((bytes[0], decode::<Vec<crate::StoreVersion>>(&bytes).unwrap()), (11, both));
+        #[derive(Serialize)]
+        struct Next(u8, #[serde(serialize_with = "added_in::<{ LAST_RELEASE + 1 }, _, _>")] u8);
+        assert_eq!(encode(&[Next(7, 0), Next(8, 0)]).unwrap(), [LAST_RELEASE, 7, 8]);
+        assert_eq!(encode(&[Next(7, 0), Next(8, 1)]).unwrap(), [LAST_RELEASE + 1, 7, 0, 8, 1]);
     }
 
     #[test]

@@ -121,21 +121,6 @@ impl ConnectorSpec {
         self.connector == "mqtt" || self.connector == "nats" && has_policy
     }
 
-    /// The codec that all nodes must know before they can run this connector.
-    pub fn required_codec(&self) -> u8 {
-        match self.connector.as_str() {
-            ICEBERG => crate::codec::PREFIX_DISTRIBUTION,
-            crate::cdc::MONGODB_CDC
-            | "nats"
-            | "mqtt"
-            | "kinesis"
-            | "clickhouse"
-            | "opensearch"
-            | "elasticsearch" => crate::codec::PROCEDURAL_FUNCTIONS,
-            _ => 0,
-        }
-    }
-
     /// Whether a source is a table with snapshots, which a query reads directly.
     pub fn has_snapshots(&self) -> bool {
         self.connector == ICEBERG

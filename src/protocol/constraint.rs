@@ -2,7 +2,7 @@
 
 use crate::catalog::RelationKey;
 use crate::catalog::{Catalog, IndexDef, Relation, RelationKind};
-use crate::codec::{added_in, since};
+use crate::codec::since;
 use crate::plan::Expr;
 use eddyline_types::ObjectId;
 use eddyline_types::vector::DistanceMetric;
@@ -20,16 +20,10 @@ pub struct TableConstraints {
     pub checks: Vec<CheckConstraint>,
     pub foreign_keys: Vec<ForeignKey>,
     /// DISABLE TRIGGER ALL: writes to the table neither check foreign keys nor run their actions.
-    #[serde(
-        deserialize_with = "crate::codec::since::<22, _, _>",
-        serialize_with = "crate::codec::added_in::<22, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<22, _, _>")]
     pub skips_foreign_keys: bool,
     /// DISTRIBUTED BY, as a number of the primary key's first columns.
-    #[serde(
-        deserialize_with = "crate::codec::since::<23, _, _>",
-        serialize_with = "crate::codec::added_in::<23, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<23, _, _>")]
     pub distribution: Option<usize>,
 }
 
@@ -127,7 +121,7 @@ pub struct IndexDetails {
     /// It is the index of a UNIQUE constraint of its name.
     pub constraint: Option<Deferral>,
     /// USING.
-    #[serde(deserialize_with = "since::<16, _, _>", serialize_with = "added_in::<16, _, _>")]
+    #[serde(deserialize_with = "since::<16, _, _>")]
     pub method: IndexMethod,
 }
 
@@ -142,7 +136,6 @@ pub enum IndexMethod {
     /// A method of this name whose queries are answered by a scan. The index has no rows.
     Scan(String),
     /// An inverted index: a row for each term of its keys, and the key of the row that has it.
-    #[serde(serialize_with = "crate::codec::variant::<24, _>")]
     Gin,
 }
 

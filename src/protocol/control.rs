@@ -34,7 +34,6 @@
 
 use crate::barrier::Barrier;
 use crate::catalog::Job;
-use crate::codec::{INCREMENTAL_COMMITS, PACKED};
 use crate::version::VersionDelta;
 use arrow::array::BinaryArray;
 use async_trait::async_trait;
@@ -71,10 +70,7 @@ pub struct BuildJob {
     /// which it was handed out.
     pub generation: u64,
     /// To be processed right after the first barrier.
-    #[serde(
-        deserialize_with = "crate::codec::since::<19, _, _>",
-        serialize_with = "crate::codec::added_in::<19, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<19, _, _>")]
     pub differences: Vec<crate::replacement::InputDifference>,
 }
 
@@ -94,10 +90,7 @@ pub enum ExecutorEvent {
         /// Rows that entered the domain in this epoch (0: idle).
         rows: u64,
         /// Jobs that the next barrier must include.
-        #[serde(
-            deserialize_with = "crate::codec::since::<17, _, _>",
-            serialize_with = "crate::codec::added_in::<17, _, _>"
-        )]
+        #[serde(deserialize_with = "crate::codec::since::<17, _, _>")]
         awake: Vec<JobId>,
     },
     /// A checkpoint's files are durable in the object store.
@@ -135,11 +128,8 @@ pub enum ExecutorEvent {
     Wake {
         /// The jobs whose sources have rows.
         job: JobId,
-        /// The last barrier before those rows.
-        #[serde(
-            deserialize_with = "crate::codec::since::<16, _, _>",
-            serialize_with = "crate::codec::added_in::<16, _, _>"
-        )]
+        /// Unused. It keeps the encoding of release 027af10.
+        #[serde(deserialize_with = "crate::codec::since::<16, _, _>")]
         after: Option<Epoch>,
     },
     /// An operator of a job that reads other jobs failed. Its shard still passes barriers, so the
@@ -164,27 +154,6 @@ pub enum ExecutorEvent {
         /// Whether that barrier should be a checkpoint.
         needs_checkpoint: bool,
     },
-}
-
-impl ExecutorEvent {
-    /// The event in a form that a leader with this codec version understands.
-    pub fn for_codec(self, version: u8) -> Self {
-        match self {
-            Self::OperatorFailed { domain, attempt, job, operator, error } if version < 11 => {
-                Self::Failed { domain, attempt, job, operator, error }
-            }
-            Self::Collected { domain, attempt, epoch, backfilled, rows, .. }
-                if version < INCREMENTAL_COMMITS =>
-            {
-                Self::Collected { domain, attempt, epoch, backfilled, rows, awake: Vec::new() }
-            }
-            Self::Write { jobs, after, .. } if version < INCREMENTAL_COMMITS => Self::Wake {
-                job: jobs.first().copied().unwrap_or_default(),
-                after: Some(after).filter(|_| version >= PACKED),
-            },
-            event => event,
-        }
-    }
 }
 
 /// The node's actors, as meta sees them.
@@ -358,14 +327,8 @@ pub struct JobStats {
     /// Shards that run.
     pub shards: u32,
     /// The current error of its embedding endpoint, if any.
-    #[serde(
-        deserialize_with = "crate::codec::since::<16, _, _>",
-        serialize_with = "crate::codec::added_in::<16, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<16, _, _>")]
     pub outage: Option<String>,
-    #[serde(
-        deserialize_with = "crate::codec::since::<19, _, _>",
-        serialize_with = "crate::codec::added_in::<19, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<19, _, _>")]
     pub backfill: crate::backfill::BackfillStats,
 }

@@ -4,7 +4,7 @@
 //! Each column has a copy of its type's definition, so writers and the binder need no lookup. The
 //! type itself is a relation with one hidden column.
 
-use crate::codec::{added_in, since};
+use crate::codec::since;
 use crate::{Catalog, ColumnDef, Fragment, FragmentHead, TextLength};
 use arrow::datatypes::DataType;
 use eddyline_types::sql_types::{self, UserType};
@@ -26,7 +26,7 @@ pub struct DeclaredType {
     /// Fractional digits of the seconds, if fewer than 6.
     pub precision: Option<u8>,
     /// The length of a `vector(n)` or `halfvec(n)`.
-    #[serde(deserialize_with = "since::<16, _, _>", serialize_with = "added_in::<16, _, _>")]
+    #[serde(deserialize_with = "since::<16, _, _>")]
     pub dimensions: Option<u16>,
 }
 

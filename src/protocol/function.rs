@@ -1,7 +1,7 @@
 //! User-defined functions. Calls of those in SQL are inlined before planning. One in another
 //! language is a [`Routine`].
 
-use crate::codec::{added_in, since};
+use crate::codec::since;
 use arrow::array::{ArrayRef, BooleanArray, UInt32Array};
 use arrow::datatypes::{DataType, Field};
 use eddyline_types::{Error, Result};
@@ -22,7 +22,7 @@ pub struct FunctionDef {
     /// A NULL among the arguments gives NULL, or no rows.
     pub strict: bool,
     /// `None`: it is written in SQL.
-    #[serde(deserialize_with = "since::<25, _, _>", serialize_with = "added_in::<25, _, _>")]
+    #[serde(deserialize_with = "since::<25, _, _>")]
     pub procedural: Option<ProceduralDef>,
 }
 
@@ -54,7 +54,7 @@ pub struct ProceduralDef {
     pub memory_bytes: u64,
     /// Random for each CREATE. Definitions with equal text must not share runtimes, which have
     /// global state such as a loaded model.
-    #[serde(deserialize_with = "since::<26, _, _>", serialize_with = "added_in::<26, _, _>")]
+    #[serde(deserialize_with = "since::<26, _, _>")]
     pub revision: u64,
 }
 
@@ -170,7 +170,6 @@ impl CallResults {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ArgumentDef {
     pub name: Option<String>,
-    #[serde(serialize_with = "crate::codec::data_type")]
     pub data_type: DataType,
     /// The default value, as SQL.
     pub default: Option<String>,
@@ -180,9 +179,9 @@ pub struct ArgumentDef {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum FunctionReturns {
     /// One value: the first column of the first row, or NULL.
-    Value(#[serde(serialize_with = "crate::codec::data_type")] DataType),
+    Value(DataType),
     /// Rows with these columns: SETOF and TABLE.
-    Rows(#[serde(serialize_with = "crate::codec::named_types")] Vec<(String, DataType)>),
+    Rows(Vec<(String, DataType)>),
 }
 
 impl FunctionDef {

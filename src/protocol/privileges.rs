@@ -4,7 +4,7 @@
 //! those granted to them, to their roles, or to PUBLIC.
 
 use crate::catalog::{DEFAULT_SCHEMA, RelationKind};
-use crate::codec::DATABASE_PRIVILEGES;
+
 use crate::database::{DEFAULT_DATABASE, split_schema};
 use crate::role::ROOT;
 use crate::{Catalog, Relation};
@@ -12,6 +12,9 @@ use eddyline_types::ObjectId;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// From this codec version on, each database has its own privileges and default privileges.
+pub const DATABASE_PRIVILEGES: u8 = 17;
 
 /// The grantee PUBLIC. No role has this name.
 pub const PUBLIC_ROLE: &str = "public";
@@ -30,7 +33,7 @@ pub enum PrivilegeObject {
     /// CREATE CONNECTION.
     Connection(String),
     /// CREATE DATABASE.
-    CreatedDatabase(#[serde(serialize_with = "crate::codec::needs::<17, _, _>")] String),
+    CreatedDatabase(String),
 }
 
 /// The future objects that an ALTER DEFAULT PRIVILEGES entry applies to.
@@ -43,10 +46,7 @@ pub struct DefaultPrivilege {
     pub kind: DefaultPrivilegeKind,
     /// The database of an entry without a schema; `None`: the default one. See
     /// [`Catalog::privilege_scope`].
-    #[serde(
-        deserialize_with = "crate::codec::since::<17, _, _>",
-        serialize_with = "crate::codec::added_in::<17, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<17, _, _>")]
     pub database: Option<String>,
 }
 
@@ -212,7 +212,7 @@ impl Catalog {
     }
 
     /// The name under which a database keeps its own privileges; `None`: it is the default one, or
-    /// a node that knows only that one's is running.
+    /// a log from before [`DATABASE_PRIVILEGES`] is being applied.
     pub fn privilege_scope(&self, database: &str) -> Option<String> {
         (database != DEFAULT_DATABASE && self.codec >= DATABASE_PRIVILEGES)
             .then(|| database.to_owned())

@@ -18,10 +18,7 @@ pub struct StagingOwner {
     pub transaction: u64,
     /// Uncommitted secrets that its connector needs.
     pub secrets: BTreeMap<String, SecretDef>,
-    #[serde(
-        deserialize_with = "crate::codec::since::<19, _, _>",
-        serialize_with = "crate::codec::added_in::<19, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<19, _, _>")]
     pub replaces: Option<crate::replacement::PendingReplacement>,
 }
 

@@ -2,7 +2,7 @@
 
 use crate::catalog::Catalog;
 use crate::catalog::RelationKey;
-use crate::codec::{added_in, since};
+use crate::codec::since;
 use eddyline_types::{Epoch, ObjectId, TableId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -10,10 +10,6 @@ use std::collections::BTreeMap;
 /// How long changes are retained after a feed was last read. A client that reconnects within this
 /// time resumes at its position.
 pub const FEED_RETENTION_MS: u64 = 10 * 60 * 1000;
-
-/// From this codec version on, a subscription retains changes from the command that creates it, and
-/// its cursors can stop inside a commit.
-pub const EXACT_POSITIONS: u8 = 17;
 
 /// `CREATE SUBSCRIPTION`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,10 +22,10 @@ pub struct Subscription {
     pub cursors: BTreeMap<String, Epoch>,
     /// The relation's newest commit when the subscription was created; zero if an earlier release
     /// created it.
-    #[serde(deserialize_with = "since::<17, _, _>", serialize_with = "added_in::<17, _, _>")]
+    #[serde(deserialize_with = "since::<17, _, _>")]
     pub start: Epoch,
     /// [`FeedPosition::rows`] of the cursors that are inside a commit.
-    #[serde(deserialize_with = "since::<17, _, _>", serialize_with = "added_in::<17, _, _>")]
+    #[serde(deserialize_with = "since::<17, _, _>")]
     pub offsets: BTreeMap<String, u64>,
 }
 

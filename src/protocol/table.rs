@@ -15,10 +15,7 @@ pub struct KeyColumn {
     /// NULLs before all values.
     pub nulls_first: bool,
     /// See [`KeyField::is_canonical`].
-    #[serde(
-        deserialize_with = "crate::codec::since::<21, _, _>",
-        serialize_with = "crate::codec::added_in::<21, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<21, _, _>")]
     pub is_canonical: bool,
 }
 

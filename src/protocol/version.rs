@@ -34,10 +34,7 @@ pub struct SstTable {
     pub last_key: Vec<u8>,
     pub rows: u64,
     /// Read it with [`SstInfo::size_of`].
-    #[serde(
-        deserialize_with = "crate::codec::since::<18, _, _>",
-        serialize_with = "crate::codec::added_in::<18, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<18, _, _>")]
     pub size: Option<SectionSize>,
 }
 
@@ -83,21 +80,12 @@ pub struct VersionDelta {
     #[serde(deserialize_with = "crate::codec::since::<5, _, _>")]
     pub history: Vec<(TableId, Epoch)>,
     /// The rows of a small checkpoint, for the memtable.
-    #[serde(
-        deserialize_with = "crate::codec::since::<17, _, _>",
-        serialize_with = "crate::codec::added_in::<17, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<17, _, _>")]
     pub logged: Vec<Arc<LoggedBlock>>,
     /// The blocks that leave the memtable, because `added` has their rows.
-    #[serde(
-        deserialize_with = "crate::codec::since::<17, _, _>",
-        serialize_with = "crate::codec::added_in::<17, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<17, _, _>")]
     pub flushed: Option<Range<u64>>,
-    #[serde(
-        deserialize_with = "crate::codec::since::<18, _, _>",
-        serialize_with = "crate::codec::added_in::<18, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<18, _, _>")]
     pub vacuum: Option<VacuumStep>,
 }
 
@@ -117,28 +105,16 @@ pub struct StoreVersion {
     #[serde(deserialize_with = "crate::codec::since::<5, _, _>")]
     pub history: PersistentMap<TableId, Epoch>,
     /// Which files commits may still add.
-    #[serde(
-        deserialize_with = "crate::codec::since::<11, _, _>",
-        serialize_with = "crate::codec::added_in::<11, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<11, _, _>")]
     pub fence: CommitFence,
-    /// The codec version that all nodes read, which decides the format of new files. 0 before
+    /// The codec version that all nodes read. 0 before
     /// version 16.
-    #[serde(
-        deserialize_with = "crate::codec::since::<16, _, _>",
-        serialize_with = "crate::codec::added_in::<16, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<16, _, _>")]
     pub codec: u8,
     /// Committed rows that are in no file yet.
-    #[serde(
-        deserialize_with = "crate::codec::since::<17, _, _>",
-        serialize_with = "crate::codec::added_in::<17, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<17, _, _>")]
     pub memtable: Memtable,
-    #[serde(
-        deserialize_with = "crate::codec::since::<18, _, _>",
-        serialize_with = "crate::codec::added_in::<18, _, _>"
-    )]
+    #[serde(deserialize_with = "crate::codec::since::<18, _, _>")]
     pub vacuum: VacuumProgress,
 }
 

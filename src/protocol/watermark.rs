@@ -3,8 +3,8 @@
 //!
 //! Times are integers: microseconds, days, or the column's own values.
 
-use crate::codec::{added_in, since};
-use crate::plan::{EVENT_TIME_CODEC, WatermarkLabel};
+use crate::codec::since;
+use crate::plan::WatermarkLabel;
 use eddyline_types::ObjectId;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub struct Watermark {
     /// The highest time that any has reached.
     pub high: i64,
     /// How far it is declared to stay behind the event time.
-    #[serde(deserialize_with = "since::<17, _, _>", serialize_with = "added_in::<17, _, _>")]
+    #[serde(deserialize_with = "since::<17, _, _>")]
     pub lateness: i64,
 }
 
@@ -61,14 +61,6 @@ impl Watermark {
     /// Takes back the promise while rows below it are still to come.
     pub fn withhold(&mut self, holder: &WatermarkHolder) {
         (self.low, self.active, self.high) = (UNKNOWN, Some((UNKNOWN, holder.clone())), UNKNOWN);
-    }
-
-    /// Without what a node of an older release cannot read.
-    pub fn for_codec(&self, codec: u8) -> Watermark {
-        Watermark {
-            lateness: if codec < EVENT_TIME_CODEC { 0 } else { self.lateness },
-            ..self.clone()
-        }
     }
 
     /// Adds further inputs.

@@ -1,8 +1,8 @@
 //! Applies ALTER TABLE to the catalog.
 
 use crate::command::{ChangeOutcome, ChangeRejection, RejectionCode};
+use crate::history::Rule;
 use crate::state::MetaState;
-use eddyline_protocol::codec::{FUNCTION_REVISIONS, INCREMENTAL_COMMITS};
 use eddyline_protocol::{Catalog, ColumnDef, FragmentGraph, Relation};
 use eddyline_types::ObjectId;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ impl MetaState {
             .ok_or_else(changed)?;
         // A transaction may reserve columns in a table that it has staged.
         let only_reserves =
-            graph.is_some() && new.has_columns(from) && self.catalog.codec >= INCREMENTAL_COMMITS;
+            graph.is_some() && new.has_columns(from) && Rule::ReservedColumns.holds(&self.catalog);
         if !self.catalog.staged.contains_key(&new.id) {
             self.check_references(new)?;
         } else if !only_reserves {
@@ -73,7 +73,7 @@ impl MetaState {
         let mut graph = graph.clone();
         // A connector's rows get their reserved and generated columns from a projection,
         // which the old plan may lack.
-        let may_project = self.catalog.codec >= FUNCTION_REVISIONS
+        let may_project = Rule::ConnectorPlans.holds(&self.catalog)
             && new.spec.is_some()
             && known
                 .columns

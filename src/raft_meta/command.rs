@@ -126,15 +126,9 @@ pub struct NewRelation {
     #[serde(deserialize_with = "eddyline_protocol::codec::since::<3, _, _>")]
     pub sequences: Vec<Relation>,
     /// Given if it is created in a transaction.
-    #[serde(
-        deserialize_with = "eddyline_protocol::codec::since::<15, _, _>",
-        serialize_with = "eddyline_protocol::codec::added_in::<15, _, _>"
-    )]
+    #[serde(deserialize_with = "eddyline_protocol::codec::since::<15, _, _>")]
     pub staging: Option<StagingOwner>,
-    #[serde(
-        deserialize_with = "eddyline_protocol::codec::since::<19, _, _>",
-        serialize_with = "eddyline_protocol::codec::added_in::<19, _, _>"
-    )]
+    #[serde(deserialize_with = "eddyline_protocol::codec::since::<19, _, _>")]
     pub options: eddyline_protocol::backfill::JobOptions,
 }
 
@@ -168,10 +162,7 @@ pub struct EpochCommit {
     pub generations: Vec<(JobId, u64)>,
     /// Catalog changes of a transaction whose rows are in this checkpoint: both are committed, or
     /// neither.
-    #[serde(
-        deserialize_with = "eddyline_protocol::codec::since::<15, _, _>",
-        serialize_with = "eddyline_protocol::codec::added_in::<15, _, _>"
-    )]
+    #[serde(deserialize_with = "eddyline_protocol::codec::since::<15, _, _>")]
     pub changes: Vec<CatalogChange>,
 }
 

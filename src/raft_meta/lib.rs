@@ -16,6 +16,7 @@ pub mod coordinator;
 mod databases;
 mod driver;
 pub mod epochs;
+mod history;
 mod lock;
 pub mod meta;
 mod objects;
@@ -32,6 +33,7 @@ mod subscriptions;
 mod testing;
 mod transactions;
 mod types;
+mod upgrade;
 
 pub use coordinator::CoordinatorConfig;
 pub use coordinator::MetaReply;

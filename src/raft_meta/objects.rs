@@ -1,10 +1,10 @@
 //! Catalog changes in the replicated state: each is checked and applied in one place.
 
 use crate::command::{ChangeOutcome, ChangeRejection, RejectionCode};
+use crate::history::Rule;
 use crate::state::MetaState;
 use eddyline_protocol::backfill::{FailedJob, JobOptions};
 use eddyline_protocol::catalog::{CatalogChange, ConnectionDef, SecretDef, secret_reference};
-use eddyline_protocol::codec::FUNCTION_REVISIONS;
 use eddyline_protocol::database::split_schema;
 use eddyline_protocol::fault::RelationFault;
 use eddyline_protocol::privileges::PrivilegeObject;
@@ -417,7 +417,7 @@ impl MetaState {
     /// Whether a connector was altered since a statement has `seen` it. A captured table has no
     /// connector of its own.
     pub(crate) fn has_other_options(&self, known: &Relation, seen: &Relation) -> bool {
-        self.catalog.codec >= FUNCTION_REVISIONS
+        Rule::ConnectorPlans.holds(&self.catalog)
             && known.cdc_source().is_none()
             && known
                 .spec
@@ -473,9 +473,8 @@ fn configure(
 /// Gives a new job the current options of the sources that it reads: they may have been altered
 /// since it was planned.
 pub(crate) fn refresh_source_options(catalog: &mut Catalog, id: ObjectId) {
-    // A member of an earlier release would keep the planned options.
     let Some(job) =
-        catalog.jobs.get(&id.into()).filter(|_| catalog.codec >= FUNCTION_REVISIONS).cloned()
+        catalog.jobs.get(&id.into()).filter(|_| Rule::ConnectorPlans.holds(catalog)).cloned()
     else {
         return;
     };

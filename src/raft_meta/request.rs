@@ -5,7 +5,7 @@ use crate::coordinator::{CoordinatorEvent, MetaReply, ReplyTicket};
 use crate::status::{BarrierRecord, MetaStatus};
 use eddyline_protocol::VersionDelta;
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::codec::{added_in, needs, since};
+use eddyline_protocol::codec::since;
 use eddyline_protocol::node::NodeInfo;
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, NodeId, ObjectId, SqlState};
 use serde::{Deserialize, Serialize};
@@ -71,17 +71,16 @@ pub enum MetaRequest {
     /// Holds back the checkpoints of the jobs' domain while a transaction with catalog changes
     /// writes its rows. Replies with the jobs' generations.
     OpenGate {
-        #[serde(serialize_with = "needs::<15, _, _>")]
         token: u64,
         jobs: BTreeSet<JobId>,
         /// The changes replace some of their plans.
         restarts: bool,
         /// The transaction's changes, if they rewire jobs. The domain runs the new plans before the
         /// gate opens.
-        #[serde(deserialize_with = "since::<19, _, _>", serialize_with = "added_in::<19, _, _>")]
+        #[serde(deserialize_with = "since::<19, _, _>")]
         rewiring: Vec<CatalogChange>,
         /// The rows come in parts, each with a spill barrier.
-        #[serde(deserialize_with = "since::<19, _, _>", serialize_with = "added_in::<19, _, _>")]
+        #[serde(deserialize_with = "since::<19, _, _>")]
         spills: bool,
     },
     /// Commits what was written since the gate opened, with the changes. `None` rolls it back.

@@ -62,12 +62,8 @@ pub struct MetaState {
     /// The last node id allocated.
     #[serde(deserialize_with = "codec::since::<6, _, _>")]
     pub last_node: u32,
-    /// The newest codec version that every node is known to read; 0: nodes of release b363a0d may
-    /// take part.
-    #[serde(
-        deserialize_with = "codec::since::<11, _, _>",
-        serialize_with = "codec::added_in::<11, _, _>"
-    )]
+    /// The newest codec version that every node is known to read; 0 in the state of b363a0d.
+    #[serde(deserialize_with = "codec::since::<11, _, _>")]
     pub codec: u8,
 }
 
@@ -163,30 +159,7 @@ impl MetaState {
                 Ok(ChangeOutcome::Done)
             }
             MetaChange::EnableCodec(version) => {
-                if self.codec < codec::DATABASE_PRIVILEGES
-                    && *version >= codec::DATABASE_PRIVILEGES
-                    && !self.catalog.databases.is_empty()
-                {
-                    self.change_catalog().separate_database_privileges();
-                }
-                if self.codec < codec::ONLINE_CHANGES
-                    && *version >= codec::ONLINE_CHANGES
-                    && !self.catalog.relations.is_empty()
-                {
-                    self.change_catalog().store_bound_inputs();
-                }
-                if self.codec < codec::EXTENDED_TYPES
-                    && *version >= codec::EXTENDED_TYPES
-                    && self.catalog.has_text_views()
-                {
-                    self.change_catalog().label_text_views();
-                }
-                self.codec = self.codec.max(*version);
-                if self.codec >= codec::PACKED {
-                    Arc::make_mut(&mut self.catalog).codec = self.codec;
-                    Arc::make_mut(&mut self.version).codec = self.codec;
-                }
-                self.retain_changes_of_all_subscriptions();
+                self.enable_codec(*version);
                 Ok(ChangeOutcome::Done)
             }
             MetaChange::Migrate(new) => {

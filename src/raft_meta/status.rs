@@ -1,7 +1,7 @@
 //! Meta status records for the system catalog, REST and tests.
 
 use eddyline_protocol::BarrierKind;
-use eddyline_protocol::codec::{added_in, since};
+use eddyline_protocol::codec::since;
 use eddyline_types::{DomainId, Epoch, JobId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -44,7 +44,7 @@ pub struct DomainStatus {
     /// The error that ended the last attempt or stalls the upload.
     pub last_error: Option<String>,
     /// The newest barrier of each job that `epoch` has skipped.
-    #[serde(deserialize_with = "since::<17, _, _>", serialize_with = "added_in::<17, _, _>")]
+    #[serde(deserialize_with = "since::<17, _, _>")]
     pub skipped: BTreeMap<JobId, Epoch>,
 }
 

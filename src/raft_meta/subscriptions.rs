@@ -1,9 +1,10 @@
 //! Subscriptions, their cursors and change feed retention in the replicated state.
 
 use crate::command::{ChangeOutcome, ChangeRejection, RejectionCode};
+use crate::history::Rule;
 use crate::state::MetaState;
 use eddyline_protocol::VersionDelta;
-use eddyline_protocol::subscription::{EXACT_POSITIONS, FeedPosition, Subscription};
+use eddyline_protocol::subscription::{FeedPosition, Subscription};
 use eddyline_types::{Epoch, ObjectId, TableId};
 use std::sync::Arc;
 
@@ -52,7 +53,7 @@ impl MetaState {
             .get(&id)?
             .subscription
             .as_ref()
-            .filter(|_| self.codec >= EXACT_POSITIONS)?;
+            .filter(|_| Rule::ExactPositions.holds(&self.catalog))?;
         let table = self.catalog.relations.get(&subscription.of)?.table?;
         Some((table, self.committed(table)))
     }

@@ -4,6 +4,7 @@
 //! exactly what its commit will produce.
 
 use crate::command::{ChangeOutcome, ChangeRejection, NewRelation, RejectionCode};
+use crate::history::Rule;
 use crate::objects::refresh_source_options;
 use crate::state::MetaState;
 use eddyline_protocol::catalog::{CatalogChange, Notification};
@@ -183,7 +184,7 @@ impl MetaState {
             self.catalog.relations.get(&old).is_some_and(|r| r.index.is_some())
                 && self.catalog.dependents(old).next().is_some()
         };
-        let retires = self.catalog.codec >= eddyline_protocol::codec::PACKED
+        let retires = Rule::RetiredIndexes.holds(&self.catalog)
             && matches!(pairs, [(old, _)] if is_joined(*old));
         for (old, _) in pairs.iter().filter(|_| !retires) {
             self.check_readers(self.published(*old)?, |id| {
@@ -202,7 +203,7 @@ impl MetaState {
                 }
             }
             self.restart_subscription(*new);
-            if self.catalog.codec >= eddyline_protocol::codec::ONLINE_CHANGES {
+            if Rule::OnlineChanges.holds(&self.catalog) {
                 self.record_swap(*old, *new);
                 let relation = self.published(*new)?;
                 if self
@@ -235,7 +236,7 @@ impl MetaState {
             .filter(|(_, staging)| is_meant(staging))
             .map(|(id, _)| *id)
             .collect();
-        if catalog.codec >= eddyline_protocol::codec::ONLINE_CHANGES {
+        if Rule::OnlineChanges.holds(catalog) {
             // A retired index goes with its last reader.
             let retired = catalog
                 .relations

@@ -198,14 +198,7 @@ impl RpcConnection {
         let sent = clock::timeout(wait, self.inner.out.send(frame)).await;
         sent.ok_or_else(|| Error::unavailable("timed out opening a stream to a node"))?
             .map_err(|_| connection_lost())?;
-        Ok(RpcStream {
-            id,
-            shared,
-            out: self.inner.out.clone(),
-            inbox,
-            closed: false,
-            codec: self.inner.other.common_codec(),
-        })
+        Ok(RpcStream { id, shared, out: self.inner.out.clone(), inbox, closed: false })
     }
 
     /// Closes the connection and fails all pending calls and streams.
@@ -458,14 +451,8 @@ impl RpcConnection {
                 return Err(protocol_error("a stream number twice"));
             }
         }
-        let mut stream = RpcStream {
-            id,
-            shared,
-            out: self.inner.out.clone(),
-            inbox,
-            closed: false,
-            codec: self.inner.other.common_codec(),
-        };
+        let mut stream =
+            RpcStream { id, shared, out: self.inner.out.clone(), inbox, closed: false };
         let this = self.clone();
         spawn::task("rpc-stream", async move {
             match this.inner.handler.stream(frame.method, frame.payload, &mut stream).await {

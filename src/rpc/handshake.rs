@@ -5,7 +5,7 @@ use crate::frame::{codec, protocol_error};
 use crate::transport::RpcTransport;
 use bytes::Bytes;
 use eddyline_env::clock;
-use eddyline_types::{Error, Result};
+use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use futures::{SinkExt, StreamExt};
 use prost::Message;
 use std::time::Duration;
@@ -18,8 +18,12 @@ pub const PROTOCOL_VERSION: u32 = 1;
 pub const OLDEST_VERSION: u32 = 1;
 /// The newest version of the payload codec that this program reads.
 pub const CODEC_VERSION: u8 = 26;
+/// The newest that the last release reads. A node that reads less is refused.
+pub const OLDEST_CODEC_VERSION: u8 = 26;
 /// What release b363a0d reads. Its handshake names no codec version.
 const UNANNOUNCED_CODEC: u8 = 10;
+/// The peer is older than the last release. Internal: clients never see it.
+pub const SKIPPED_RELEASE: SqlState = SqlState("ED004");
 const MAGIC: u32 = 0xEDD1_11E5;
 /// Longest wait for the other side's first frame.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -148,6 +152,13 @@ fn check(own: &Hello, other: &Hello) -> Result<()> {
         .with_hint(
             "Nodes are compatible with the previous release only. Upgrade one release at a time.",
         ));
+    }
+    if other.common_codec() < OLDEST_CODEC_VERSION {
+        let message = format!(
+            "node {} runs a release before 027af10, and a rolling upgrade cannot skip a release",
+            other.node
+        );
+        return Err(Error::new(ErrorKind::Unavailable, SKIPPED_RELEASE, message).with_hint("Upgrade every node to 027af10 first, or stop all nodes and start them with this release."));
     }
     for (wanted, there) in [(other.wanted, own.node), (own.wanted, other.node)] {
         if wanted != 0 && wanted != there {

@@ -25,7 +25,7 @@ mod tls_test;
 pub mod transport;
 
 pub use connection::{RpcConnection, RpcHandler};
-pub use handshake::{CODEC_VERSION, Hello, LocalEndpoint};
+pub use handshake::{CODEC_VERSION, Hello, LocalEndpoint, OLDEST_CODEC_VERSION, SKIPPED_RELEASE};
 pub use peer::RpcPeer;
 pub use server::RpcServer;
 pub use stream::{ReceiveHalf, RpcStream, SendHalf};

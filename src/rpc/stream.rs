@@ -54,8 +54,6 @@ pub struct RpcStream {
     /// Bounded by the flow-control window.
     pub(crate) inbox: mpsc::UnboundedReceiver<Result<Bytes>>,
     pub(crate) closed: bool,
-    /// The codec version that the connection's handshake negotiated.
-    pub codec: u8,
 }
 
 /// The sending direction of a stream.

@@ -164,6 +164,21 @@ async fn a_slow_reader_stops_its_sender_and_nobody_else() {
 }
 
 #[tokio::test]
+async fn a_node_from_before_the_last_release_is_refused_with_the_steps_to_take() {
+    for (codec, is_refused) in [(None, true), (Some(16), true), (Some(26), false)] {
+        let (ours, theirs) = tokio::io::duplex(4096);
+        let own = Hello::new("c", 1);
+        let mut old = Hello::new("c", 2);
+        old.codec = codec;
+        let wait = Duration::from_secs(5);
+        let (result, _peer) =
+            tokio::join!(exchange_hello(ours, &own, wait), exchange_hello(theirs, &old, wait));
+        let hint = result.err().and_then(|error| error.hint().map(str::to_owned));
+        assert_eq!(hint.is_some_and(|hint| hint.contains("stop all nodes")), is_refused);
+    }
+}
+
+#[tokio::test]
 async fn garbage_wrong_versions_and_foreign_clusters_are_refused() {
     let (server, peer) = server().await;
     for garbage in

@@ -8,7 +8,6 @@ use eddyline_connect::{ColumnDefaults, DefaultValues};
 use eddyline_expr::CompiledExpr;
 use eddyline_protocol::control::DmlChanges;
 use eddyline_protocol::database::split_schema;
-use eddyline_protocol::plan::EVENT_TIME_CODEC;
 use eddyline_protocol::{Catalog, ColumnDef, ErrorRecord};
 use eddyline_serving::CancelToken;
 use eddyline_types::ObjectId;
@@ -62,7 +61,7 @@ impl Session {
     /// Adds warnings about rows that the session has written to the error records of their table.
     /// The rows stay if that fails.
     pub async fn record_warnings(&mut self, table: ObjectId, warnings: Vec<ErrorRecord>) {
-        if warnings.is_empty() || self.frontend.catalog().codec < EVENT_TIME_CODEC {
+        if warnings.is_empty() {
             return;
         }
         let request =

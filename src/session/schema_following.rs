@@ -91,9 +91,6 @@ pub(crate) async fn migrate(
     cancel: &CancelToken,
 ) -> Result<Vec<Notice>> {
     if !migration.shown_types.is_empty() {
-        if session.catalog().codec < eddyline_protocol::codec::DOMAINS {
-            return Err(Error::unsupported("some nodes are not upgraded yet"));
-        }
         let now = session
             .catalog()
             .relations

@@ -23,7 +23,7 @@ use eddyline_expr::assignment::assign;
 use eddyline_expr::time_frames::integers;
 use eddyline_protocol::control::DmlChanges;
 use eddyline_protocol::database::split_schema;
-use eddyline_protocol::plan::{EVENT_TIME_CODEC, SinkMode, change};
+use eddyline_protocol::plan::{SinkMode, change};
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::watermark::{ENDED, UNKNOWN, WatermarkEffect};
 use eddyline_protocol::{JobStatus, Relation, TableDesc};
@@ -62,7 +62,7 @@ pub fn open_table_sink(
     });
     let progress =
         WatermarkProgress { time_column, event_time: ENDED, highest: UNKNOWN, released: UNKNOWN };
-    let defers = watermarked.is_some() && catalog.codec >= EVENT_TIME_CODEC;
+    let defers = watermarked.is_some();
     let writer = TableSinkWriter {
         frontend: frontend.clone(),
         opening,

@@ -6,7 +6,6 @@ use crate::frontend::{ClientProtocol, DATABASE, Frontend, SessionOptions};
 use crate::run::recover;
 use eddyline_protocol::JobStatus;
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::plan::EVENT_TIME_CODEC;
 use eddyline_serving::CancelToken;
 use eddyline_sql::upgrade::{AWAITS_REBUILD, mark_processing_time, repaired_defaults};
 use eddyline_types::{ErrorKind, ObjectId, Result};
@@ -54,7 +53,7 @@ impl Frontend {
     /// What fails is tried again at the next start.
     async fn mark_processing_times(&self) {
         let catalog = self.catalog();
-        for relation in catalog.relations.values().filter(|_| catalog.codec >= EVENT_TIME_CODEC) {
+        for relation in catalog.relations.values() {
             let Some(change) = mark_processing_time(relation).transpose() else { continue };
             if let Err(error) = async { self.coordinator().change_catalog(change?).await }.await {
                 tracing::warn!(relation = relation.name, %error, "cannot upgrade a watermark over proctime(); its rows can still be late");

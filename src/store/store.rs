@@ -19,7 +19,7 @@ use eddyline_env::{clock, random, spawn};
 use eddyline_objects::ObjectStorage;
 use eddyline_protocol::fence::SstOrigin;
 use eddyline_protocol::persistent::PersistentMap;
-use eddyline_protocol::{SstInfo, StoreVersion, TableDesc, TableWrite, VersionDelta, codec};
+use eddyline_protocol::{SstInfo, StoreVersion, TableDesc, TableWrite, VersionDelta};
 use eddyline_types::{Epoch, Error, Result, TableId};
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
@@ -395,7 +395,6 @@ impl Store {
             shares.iter().flat_map(|share| &share.blocks).map(|block| block.memory_bytes());
         !config.flush_interval.is_zero()
             && !self.inner.is_logging_suspended.load(Ordering::Relaxed)
-            && version.codec >= codec::INCREMENTAL_COMMITS
             && version.memtable.bytes() < config.memtable_bytes
             && shares.iter().all(|share| share.spilled.0.is_empty())
             && sizes.try_fold(config.logged_checkpoint_bytes, usize::checked_sub).is_some()
@@ -565,16 +564,10 @@ impl StoreInner {
     }
 
     pub(crate) fn sizes(&self) -> SstOptions {
-        let format = match self.levels().version.codec {
-            ..codec::PACKED => 1,
-            codec::PACKED..codec::COLUMN_GROUPS => 2,
-            codec::COLUMN_GROUPS..codec::PREFIX_DISTRIBUTION => 3,
-            codec::PREFIX_DISTRIBUTION.. => 4,
-        };
         SstOptions {
             block_bytes: self.config.block_size_bytes,
             file_bytes: self.config.file_size_bytes,
-            format,
+            format: crate::sst::format::VERSION,
         }
     }
 

@@ -131,14 +131,10 @@ pub enum CatalogChange {
         labels: Vec<String>,
     },
     /// Sets or clears an entry of `Catalog::incomplete`.
-    SetIncomplete {
-        #[serde(serialize_with = "crate::codec::needs::<14, _, _>")]
-        source: ObjectId,
-        is_incomplete: bool,
-    },
+    SetIncomplete { source: ObjectId, is_incomplete: bool },
     /// The changes of a transaction, in order: all or none. The variants from here to `Notify`
     /// occur only in a batch.
-    Batch(#[serde(serialize_with = "crate::codec::needs::<15, _, _>")] Vec<CatalogChange>),
+    Batch(Vec<CatalogChange>),
     /// Makes staged relations visible by name.
     Publish(Vec<ObjectId>),
     /// DROP of relations; refused while others depend on them.
@@ -173,7 +169,6 @@ pub enum CatalogChange {
     /// Moves a subscription's cursor forward, possibly into a commit.
     AdvanceCursor {
         /// The subscription.
-        #[serde(serialize_with = "crate::codec::needs::<17, _, _>")]
         relation: ObjectId,
         cursor: String,
         /// All changes up to this epoch are acknowledged.
@@ -182,45 +177,29 @@ pub enum CatalogChange {
         rows: u64,
     },
     /// Records that a restored sink's target is not ahead of the backup.
-    ConfirmSink(#[serde(serialize_with = "crate::codec::needs::<18, _, _>")] ObjectId),
+    ConfirmSink(ObjectId),
     /// Makes a dependent read the replacements of its inputs. Occurs in a batch, before their
     /// `Supersede`.
     Rewire {
         /// The dependent with its new inputs and columns.
-        #[serde(serialize_with = "crate::codec::needs::<19, _, _>")]
         relation: Box<Relation>,
         /// Its job's current plan and the new one, both with final IDs.
         graphs: Option<[Arc<FragmentGraph>; 2]>,
     },
     /// Sets the limit of a relation's backfill, or that of its pending replacement.
-    SetBackfillRateLimit {
-        #[serde(serialize_with = "crate::codec::needs::<19, _, _>")]
-        relation: ObjectId,
-        rows_per_second: Option<u64>,
-    },
+    SetBackfillRateLimit { relation: ObjectId, rows_per_second: Option<u64> },
     /// Sets [`crate::backfill::JobOptions::sources_paused_until_ms`].
-    PauseSources {
-        #[serde(serialize_with = "crate::codec::needs::<19, _, _>")]
-        jobs: Vec<ObjectId>,
-        until_ms: u64,
-    },
+    PauseSources { jobs: Vec<ObjectId>, until_ms: u64 },
     /// Adds or updates an entry of `Catalog::failed_jobs`.
-    SetFailedJob(
-        #[serde(serialize_with = "crate::codec::needs::<19, _, _>")] ObjectId,
-        Arc<crate::backfill::FailedJob>,
-    ),
+    SetFailedJob(ObjectId, Arc<crate::backfill::FailedJob>),
     /// Frees the tables of replaced relations that no feed needs at this time, in Unix
     /// milliseconds.
-    ExpirePredecessors(#[serde(serialize_with = "crate::codec::needs::<19, _, _>")] u64),
+    ExpirePredecessors(u64),
     /// Sets or clears entries of `Catalog::faults`.
-    SetFaults(
-        #[serde(serialize_with = "crate::codec::needs::<19, _, _>")]
-        Vec<(ObjectId, Option<crate::fault::RelationFault>)>,
-    ),
+    SetFaults(Vec<(ObjectId, Option<crate::fault::RelationFault>)>),
     /// SET SCHEMA, or ALTER SCHEMA .. RENAME.
     Relocate {
         /// The old and the new schema.
-        #[serde(serialize_with = "crate::codec::needs::<22, _, _>")]
         schemas: [String; 2],
         /// `None` renames the schema. It must hold no relation besides those in `rewritten`.
         moved: Option<Vec<ObjectId>>,

@@ -2,7 +2,7 @@
 
 use super::OperatorDescription;
 use super::ids::PlanIdMut;
-use crate::codec::{added_in, needs, since};
+use crate::codec::since;
 use arrow::datatypes::{DataType, Field, SchemaRef};
 use eddyline_types::TableId;
 use serde::{Deserialize, Serialize};
@@ -22,11 +22,11 @@ pub struct AggNode {
     pub state: TableId,
     /// EMIT ON WINDOW CLOSE: a position among the group columns, and its watermark. Each group is
     /// emitted once, when that has passed it. No call has a multiset.
-    #[serde(deserialize_with = "since::<13, _, _>", serialize_with = "added_in::<13, _, _>")]
+    #[serde(deserialize_with = "since::<13, _, _>")]
     pub closes: Option<(usize, super::TimeBound)>,
     /// The input is the output of a [`PartialAggNode`] over rows of this schema, to which the
     /// columns of the calls refer.
-    #[serde(deserialize_with = "since::<16, _, _>", serialize_with = "added_in::<16, _, _>")]
+    #[serde(deserialize_with = "since::<16, _, _>")]
     pub partial_input: Option<SchemaRef>,
 }
 
@@ -135,9 +135,9 @@ pub enum AggFunction {
     Max,
     BoolAnd,
     BoolOr,
-    OrderedSet(#[serde(serialize_with = "needs::<16, _, _>")] OrderedSetCall),
+    OrderedSet(OrderedSetCall),
     /// `regr_sxy` of the argument and this column, both doubles.
-    CoMoment(#[serde(serialize_with = "needs::<16, _, _>")] usize),
+    CoMoment(usize),
 }
 
 /// A function of a group's values in order.

@@ -29,7 +29,6 @@ pub enum MaterializeMode {
     /// No key: the whole row is the key and its multiplicity is stored.
     Multiset,
     /// An append-only table: a row with an existing key is dropped.
-    #[serde(serialize_with = "crate::codec::variant::<22, _>")]
     KeepFirst,
 }
 

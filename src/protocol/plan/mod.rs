@@ -33,13 +33,13 @@ pub use recursion::{RecursionNode, RecursionStep, RecursionStepKind};
 pub use rows::{ExpandNode, UnnestNode};
 pub use sink::{SINK_POSITION, SinkLog, SinkMode, SinkNode, change};
 pub use time::{
-    AsOfNode, DerivedWatermark, DynamicFilterNode, EVENT_TIME_CODEC, EventTime, ExpiryBound,
-    FilterBound, INGESTED_AT, LateColumn, LateRowsNode, RetainedRows, StateExpiry,
-    TemporalJoinNode, TimeBound, TimeStep, TimeTerm, WatermarkDef, WatermarkLabel, WatermarkNode,
+    AsOfNode, DerivedWatermark, DynamicFilterNode, EventTime, ExpiryBound, FilterBound,
+    INGESTED_AT, LateColumn, LateRowsNode, RetainedRows, StateExpiry, TemporalJoinNode, TimeBound,
+    TimeStep, TimeTerm, WatermarkDef, WatermarkLabel, WatermarkNode,
 };
 
 use crate::catalog::ConnectorSpec;
-use crate::codec::{added_in, needs, since};
+use crate::codec::since;
 use crate::table::TableDesc;
 use arrow::datatypes::{DataType, SchemaRef};
 use eddyline_types::{EdgeId, FragmentId, ObjectId, OperatorId, TableId};
@@ -47,10 +47,9 @@ use serde::{Deserialize, Serialize};
 
 /// A scalar expression over the columns of a chunk: opaque bytes that `eddyline_expr` writes and
 /// compiles.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Eq, Serialize, Deserialize)]
 pub struct Expr {
     /// Encoded by `eddyline_expr`; columns are referred to by position.
-    #[serde(serialize_with = "crate::codec::expression")]
     pub bytes: Vec<u8>,
     /// SQL text, for display and error records.
     pub text: String,
@@ -58,6 +57,32 @@ pub struct Expr {
     pub data_type: DataType,
     /// Whether the result may be NULL.
     pub nullable: bool,
+}
+
+impl Expr {
+    /// The bytes after the version. Releases gave the same expression different versions.
+    pub fn body(&self) -> &[u8] {
+        self.bytes.get(1..).unwrap_or_default()
+    }
+}
+
+impl PartialEq for Expr {
+    fn eq(&self, other: &Self) -> bool {
+        let Expr { bytes: _, text, data_type, nullable } = self;
+        self.body() == other.body()
+            && (text, data_type, nullable) == (&other.text, &other.data_type, &other.nullable)
+    }
+}
+
+impl std::fmt::Debug for Expr {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Expr")
+            .field("body", &self.body())
+            .field("text", &self.text)
+            .field("data_type", &self.data_type)
+            .field("nullable", &self.nullable)
+            .finish()
+    }
 }
 
 /// Everything that one job runs.
@@ -74,7 +99,7 @@ pub struct FragmentGraph {
     /// Rows that failed to evaluate: see [`crate::error_record`].
     pub errors_table: TableId,
     /// State tables that are cleaned as time passes.
-    #[serde(deserialize_with = "since::<13, _, _>", serialize_with = "added_in::<13, _, _>")]
+    #[serde(deserialize_with = "since::<13, _, _>")]
     pub expiries: Vec<StateExpiry>,
 }
 
@@ -142,13 +167,13 @@ pub enum FragmentHead {
         progress: TableId,
     },
     /// A comparison with a scalar subquery; port 0 has the rows, port 1 the value.
-    DynamicFilter(#[serde(serialize_with = "needs::<13, _, _>")] Box<DynamicFilterNode>),
+    DynamicFilter(Box<DynamicFilterNode>),
     /// Lookups in another job's table.
-    TemporalJoin(#[serde(serialize_with = "needs::<13, _, _>")] Box<TemporalJoinNode>),
+    TemporalJoin(Box<TemporalJoinNode>),
     /// The changes of a table in another database.
-    Cdc(#[serde(serialize_with = "needs::<14, _, _>")] Box<CdcNode>),
+    Cdc(Box<CdcNode>),
     /// Half of a join over shared tables.
-    IndexJoin(#[serde(serialize_with = "needs::<16, _, _>")] Box<IndexJoinNode>),
+    IndexJoin(Box<IndexJoinNode>),
 }
 
 /// One operator of a chain.
@@ -188,25 +213,25 @@ pub enum OperatorKind {
     /// Ends in a sink.
     Sink(Box<SinkNode>),
     /// Computes the watermark of a reader or of statements.
-    Watermark(#[serde(serialize_with = "needs::<13, _, _>")] Box<WatermarkNode>),
+    Watermark(Box<WatermarkNode>),
     /// Sets late rows aside.
-    LateRows(#[serde(serialize_with = "needs::<13, _, _>")] Box<LateRowsNode>),
+    LateRows(Box<LateRowsNode>),
     /// Passes rows on under other watermarks.
-    DeriveWatermarks(#[serde(serialize_with = "needs::<13, _, _>")] Vec<DerivedWatermark>),
+    DeriveWatermarks(Vec<DerivedWatermark>),
     /// A comparison with the clock or a watermark.
-    DynamicFilter(#[serde(serialize_with = "needs::<13, _, _>")] Box<DynamicFilterNode>),
+    DynamicFilter(Box<DynamicFilterNode>),
     /// ASOF JOIN.
-    AsOfJoin(#[serde(serialize_with = "needs::<13, _, _>")] Box<AsOfNode>),
+    AsOfJoin(Box<AsOfNode>),
     /// Sums up rows by group before an exchange.
-    PartialAgg(#[serde(serialize_with = "needs::<16, _, _>")] Box<PartialAggNode>),
+    PartialAgg(Box<PartialAggNode>),
     /// Maintains an HNSW index.
-    VectorIndex(#[serde(serialize_with = "needs::<16, _, _>")] Box<VectorIndexNode>),
+    VectorIndex(Box<VectorIndexNode>),
     /// `openai_embedding()`.
-    Embed(#[serde(serialize_with = "needs::<16, _, _>")] Box<EmbedNode>),
+    Embed(Box<EmbedNode>),
     /// `history()`.
-    History(#[serde(serialize_with = "needs::<16, _, _>")] Box<HistoryNode>),
+    History(Box<HistoryNode>),
     /// A function in another language.
-    FunctionCall(#[serde(serialize_with = "needs::<25, _, _>")] Box<FunctionCallNode>),
+    FunctionCall(Box<FunctionCallNode>),
 }
 
 impl OperatorKind {

@@ -3,7 +3,7 @@
 
 use super::{ExternalCalls, OperatorDescription, PlanIdMut};
 use crate::catalog::{ColumnDef, ConnectorSpec};
-use crate::codec::{PROCEDURAL_FUNCTIONS, added_in, since};
+use crate::codec::since;
 use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch};
 use arrow::datatypes::{DataType, Field, Int64Type};
 use eddyline_hnsw::HnswParams;
@@ -122,10 +122,7 @@ pub struct EmbedNode {
     pub waiting: TableId,
     /// What the calls have used of their budget: [`EmbedNode::usage_fields`]. Every chat call has
     /// it, so that no earlier release reads its plan.
-    #[serde(
-        deserialize_with = "since::<PROCEDURAL_FUNCTIONS, _, _>",
-        serialize_with = "added_in::<PROCEDURAL_FUNCTIONS, _, _>"
-    )]
+    #[serde(deserialize_with = "since::<25, _, _>")]
     pub usage: Option<TableId>,
 }
 

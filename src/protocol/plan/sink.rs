@@ -4,7 +4,7 @@ use super::OperatorDescription;
 use super::TimeBound;
 use super::ids::PlanIdMut;
 use crate::catalog::ConnectorSpec;
-use crate::codec::{added_in, since};
+use crate::codec::since;
 use arrow::datatypes::{DataType, Field, Schema};
 use eddyline_types::{ObjectId, TableId};
 use serde::{Deserialize, Serialize};
@@ -36,7 +36,7 @@ pub struct SinkLog {
     pub key: Vec<usize>,
     pub mode: SinkMode,
     /// For a sink into a table: the columns that have a watermark.
-    #[serde(deserialize_with = "since::<17, _, _>", serialize_with = "added_in::<17, _, _>")]
+    #[serde(deserialize_with = "since::<17, _, _>")]
     pub watermarks: Vec<(usize, TimeBound)>,
 }
 

@@ -9,16 +9,12 @@
 use super::OperatorDescription;
 use super::ids::PlanIdMut;
 use super::{Expr, FragmentGraph, OperatorKind, OrderedRows};
-use crate::codec::{added_in, since};
+use crate::codec::since;
 use crate::{Catalog, RelationKind};
 use arrow::datatypes::{DataType, SchemaRef};
 use eddyline_types::{EdgeId, ObjectId, TableId};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
-
-/// From this codec version on, watermarks have a lateness, can be deferred, and know whether they
-/// are over processing time.
-pub const EVENT_TIME_CODEC: u8 = 17;
 
 /// What a relation declares or derives about time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,7 +46,7 @@ pub struct WatermarkDef {
     pub max_ahead_micros: Option<u64>,
     /// The column is generated from `proctime()` alone. A row below the watermark is stamped again
     /// instead of being late.
-    #[serde(deserialize_with = "since::<17, _, _>", serialize_with = "added_in::<17, _, _>")]
+    #[serde(deserialize_with = "since::<17, _, _>")]
     pub is_processing_time: bool,
 }
 

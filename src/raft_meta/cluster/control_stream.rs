@@ -182,7 +182,7 @@ async fn session(
         .open(method::CONTROL_STREAM, codec::encode(&node)?.into(), FIND_LEADER_TIMEOUT)
         .await?;
     tracing::info!(%node, "connected to the meta leader");
-    let codec_version = stream.codec;
+
     let (sending, mut receiving) = stream.split();
     let (done, mut answers) = mpsc::unbounded_channel();
     let respond = |id| {
@@ -205,7 +205,7 @@ async fn session(
     let tell = async {
         loop {
             let said = tokio::select! {
-                Some(event) = events.recv() => ControlResponse::Event(event.for_codec(codec_version)),
+                Some(event) = events.recv() => ControlResponse::Event(event),
                 Some(answer) = answers.recv() => answer,
                 // The engine has ended.
                 else => return Ok(()),

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use eddyline_env::clock;
 use eddyline_protocol::codec;
 use eddyline_protocol::node::NodeRole;
-use eddyline_rpc::{LocalEndpoint, RpcConnection, RpcHandler, RpcPeer, RpcStream};
+use eddyline_rpc::{LocalEndpoint, RpcConnection, RpcHandler, RpcPeer, RpcStream, SKIPPED_RELEASE};
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -159,6 +159,7 @@ impl LeaderClient {
                             return result;
                         }
                     }
+                    Err(_) if last_error.sqlstate() == SKIPPED_RELEASE => {}
                     Err(error) => last_error = error,
                 }
                 if has_moved {
@@ -168,10 +169,7 @@ impl LeaderClient {
                 self.last.lock().take_if(|last| *last == address);
             }
             if clock::now() >= deadline {
-                let error = Error::unavailable("the meta group has no leader");
-                return Err(error
-                    .with_detail(last_error.to_string())
-                    .with_hint("A majority of the meta nodes must run and reach each other."));
+                return Err(no_leader(last_error));
             }
             clock::sleep(RETRY_DELAY).await;
             round += 1;
@@ -268,6 +266,15 @@ pub(crate) async fn follow_state(
             return;
         }
     }
+}
+
+fn no_leader(last_error: Error) -> Error {
+    if last_error.sqlstate() == SKIPPED_RELEASE {
+        return last_error;
+    }
+    Error::unavailable("the meta group has no leader")
+        .with_detail(last_error.to_string())
+        .with_hint("A majority of the meta nodes must run and reach each other.")
 }
 
 fn outcome_unknown() -> Error {

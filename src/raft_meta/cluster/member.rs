@@ -1,13 +1,13 @@
 //! A member of a multi-node Raft group: runs the coordinator while it is leader, and serves other
 //! nodes.
 
-use super::codecs::NodeCodecs;
 use super::{control_stream, feed, method};
-use crate::command::{MetaChange, MetaCommand};
+use crate::command::MetaCommand;
 use crate::coordinator::{BarrierCoordinator, CoordinatorConfig, MetaReply};
 use crate::driver::{CoordinatorDriver, NoStore, NodeEvent, QueuedMetaRequest, now};
 use crate::raft::{RaftNode, RaftService};
 use crate::request::{MetaRequest, MetaResponse, NOT_LEADER, interrupted};
+use crate::upgrade::NodeCodecs;
 use bytes::Bytes;
 use eddyline_env::{clock, simulation, spawn};
 use eddyline_protocol::codec;
@@ -72,6 +72,11 @@ impl MetaMember {
             if !has_identity {
                 continue;
             }
+            if let Err(error) = self.enable_codec(term).await {
+                tracing::info!(term, %error, "cannot enable the codec version");
+                clock::sleep(Duration::from_millis(50)).await;
+                continue;
+            }
             let (requests, questions) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
             let (nodes, node_events) = mpsc::unbounded_channel();
             let state = self.raft.state().borrow().clone();
@@ -98,7 +103,7 @@ impl MetaMember {
             tokio::select! {
                 () = driver.run(Box::pin(raft.deposed(term))) => {}
                 () = reconcile_members(&self.raft) => {}
-                () = self.enable_codec(term) => {}
+                () = self.finish_upgrade(term) => {}
                 // The outcome of a write is unknown: the next coordinator learns it from the log.
                 _ = has_halted.changed() => {}
             }
@@ -107,25 +112,22 @@ impl MetaMember {
         }
     }
 
+    /// Enables the newest codec version that all nodes read.
+    async fn enable_codec(&self, term: u64) -> Result<()> {
+        let state = self.raft.state().borrow().clone();
+        if let Some(change) = self.codecs.next_step(&state) {
+            self.raft.write(&MetaCommand { term, changes: vec![change] }).await?;
+            let version = self.raft.state().borrow().codec;
+            tracing::info!(version, "all nodes read this codec version; it is enabled");
+        }
+        Ok(())
+    }
+
     /// Finishes a rolling upgrade. Never returns.
-    async fn enable_codec(&self, term: u64) {
+    async fn finish_upgrade(&self, term: u64) {
         loop {
-            let state = self.raft.state().borrow().clone();
-            if self.codecs.can_enable(&state) {
-                match self
-                    .raft
-                    .write(&MetaCommand {
-                        term,
-                        changes: vec![MetaChange::EnableCodec(codec::VERSION)],
-                    })
-                    .await
-                {
-                    Ok(_) => tracing::info!(
-                        version = codec::VERSION,
-                        "all nodes read this codec version; it is enabled"
-                    ),
-                    Err(error) => tracing::info!(%error, "the codec version is not enabled yet"),
-                }
+            if let Err(error) = self.enable_codec(term).await {
+                tracing::info!(%error, "the codec version is not enabled yet");
             }
             clock::sleep(MEMBERS_INTERVAL).await;
         }

@@ -6,7 +6,6 @@
 //! Invariants: non-members apply the same commands in the same order as members; a compute node has
 //! one leader, and runs shards only while its control stream is open.
 
-mod codecs;
 pub mod control_stream;
 pub mod feed;
 pub mod leader;

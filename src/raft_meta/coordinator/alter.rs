@@ -134,8 +134,7 @@ impl BarrierCoordinator {
                 };
                 // A backfill resumes only with the vnodes that its shards had.
                 let ends_backfills =
-                    matches!(alter.change.as_deref(), Some(CatalogChange::SetParallelism { .. }))
-                        || self.catalog.codec < eddyline_protocol::codec::ONLINE_CHANGES;
+                    matches!(alter.change.as_deref(), Some(CatalogChange::SetParallelism { .. }));
                 if !self.are_free(&[id].into())
                     || ends_backfills && self.domains.get(&id).is_none_or(creates)
                 {

@@ -1,10 +1,10 @@
 //! Barrier scheduling, and the handling of collected and uploaded barriers.
 
-use super::domain::{BarrierDomain, DomainPhase, InFlightBarrier, JobState, PendingCheckpoint};
+use super::domain::{BarrierDomain, DomainPhase, InFlightBarrier, PendingCheckpoint};
 use super::{BARRIER_HISTORY_LEN, BarrierCoordinator, OpId};
 use crate::placement;
 use crate::status::BarrierRecord;
-use eddyline_protocol::{Barrier, BarrierKind, BarrierMutation, FragmentHead, VersionDelta};
+use eddyline_protocol::{Barrier, BarrierKind, BarrierMutation, VersionDelta};
 use eddyline_types::{DomainId, Epoch, Error, JobId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -375,14 +375,7 @@ impl BarrierCoordinator {
     }
 
     /// A job has input or a timer. It gets the next periodic barrier.
-    pub(super) fn wake(&mut self, job: JobId, after: Option<Epoch>) {
-        let is_table = |state: &JobState| {
-            state.job.graph.fragments.iter().any(|f| matches!(f.head, FragmentHead::Dml { .. }))
-        };
-        // A node of an earlier release reports statements in the same way.
-        if !self.has_scoped_barriers() && self.jobs.get(&job).is_some_and(is_table) {
-            return self.write_queued(&[job], after.unwrap_or(Epoch::MAX), true);
-        }
+    pub(super) fn wake(&mut self, job: JobId) {
         if let Some(domain) = self.domain_of(job) {
             domain.idle_rounds = 0;
             domain.scope.wake([job]);

@@ -323,7 +323,7 @@ impl BarrierCoordinator {
             ExecutorEvent::Write { jobs, after, needs_checkpoint } => {
                 self.write_queued(&jobs, after, needs_checkpoint)
             }
-            ExecutorEvent::Wake { job, after } => self.wake(job, after),
+            ExecutorEvent::Wake { job, .. } => self.wake(job),
         }
     }
 

@@ -14,10 +14,10 @@ use super::{
 };
 use crate::command::{ChangeOutcome, MetaChange, NewRelation};
 use crate::placement;
+use eddyline_protocol::JobStatus;
 use eddyline_protocol::backfill::FailedJob;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::control::BuildJob;
-use eddyline_protocol::{JobStatus, codec};
 use eddyline_types::{DomainId, Epoch, Error, JobId, ObjectId, Result, SqlState};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -139,8 +139,7 @@ impl BarrierCoordinator {
         let can_continue = |create: &CreateOp| {
             !create.cancelled && (is_background || matches!(create.state, CreateState::Backfilling))
         };
-        let continues = self.catalog.codec >= codec::ONLINE_CHANGES
-            && self.creates.get(&op).is_some_and(can_continue);
+        let continues = self.creates.get(&op).is_some_and(can_continue);
         if continues {
             self.set_create(op, CreateState::Backfilling);
         }

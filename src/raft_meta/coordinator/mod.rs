@@ -494,9 +494,7 @@ impl BarrierCoordinator {
         let skipped = |domain: &BarrierDomain| {
             let epochs =
                 domain.jobs.iter().filter_map(|job| Some((*job, self.jobs.get(job)?.last_barrier)));
-            epochs
-                .filter(|(_, epoch)| *epoch < domain.last_epoch && self.has_scoped_barriers())
-                .collect()
+            epochs.filter(|(_, epoch)| *epoch < domain.last_epoch).collect()
         };
         self.domains.iter().map(|(id, domain)| domain.status(*id, skipped(domain))).collect()
     }

@@ -5,7 +5,7 @@
 
 use super::BarrierCoordinator;
 use super::domain::{IDLE_ROUNDS, JobState};
-use eddyline_protocol::{BarrierKind, Catalog, codec};
+use eddyline_protocol::{BarrierKind, Catalog};
 use eddyline_types::{DomainId, JobId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -118,11 +118,6 @@ impl BarrierCoordinator {
         }
     }
 
-    /// Whether every node can run a barrier that skips jobs.
-    pub(super) fn has_scoped_barriers(&self) -> bool {
-        self.catalog.codec >= codec::INCREMENTAL_COMMITS
-    }
-
     /// The jobs of the barrier that is about to be injected, ascending.
     pub(super) fn take_scope(
         &mut self,
@@ -130,7 +125,6 @@ impl BarrierCoordinator {
         kind: BarrierKind,
         is_periodic: bool,
     ) -> Arc<[JobId]> {
-        let is_scoped = self.has_scoped_barriers();
         let Some(domain) = self.domains.get_mut(&id) else { return Arc::default() };
         let scope = &mut domain.scope;
         let mut changed = scope.take_changed(kind, is_periodic);
@@ -149,18 +143,14 @@ impl BarrierCoordinator {
         }
         let is_member = |job: &JobId| domain.jobs.contains(job) && Some(*job) != domain.joining;
         let mut jobs = self.links.closure(changed, is_member);
-        if std::mem::take(&mut scope.is_full)
-            || !is_scoped
-            || kind == BarrierKind::Initial
-            || jobs.is_empty()
-        {
+        if std::mem::take(&mut scope.is_full) || kind == BarrierKind::Initial || jobs.is_empty() {
             jobs = domain.jobs.iter().copied().filter(is_member).collect();
         }
         if kind != BarrierKind::Checkpoint {
             scope.uncommitted.extend(&jobs);
         }
-        // A node of an earlier release does not report which jobs are awake.
-        if kind == BarrierKind::Initial || !is_scoped {
+
+        if kind == BarrierKind::Initial {
             scope.wake(jobs.iter().copied());
         }
         jobs.into_iter().collect()

@@ -3,8 +3,8 @@
 use super::{MetaHandle, REQUEST_TIMEOUT, unexpected_response};
 use crate::coordinator::MetaReply;
 use crate::request::MetaRequest;
+use eddyline_protocol::VersionDelta;
 use eddyline_protocol::node::NodeRole;
-use eddyline_protocol::{VersionDelta, codec};
 use eddyline_types::{Error, NodeId, Result, SqlState};
 
 impl MetaHandle {
@@ -20,11 +20,6 @@ impl MetaHandle {
     /// Closes all checkpoints that are not in flight, and compactions of versions below an id.
     /// Waits as long as the log takes.
     pub async fn advance_fence(&self, compactions_below: u64) -> Result<()> {
-        if self.state().codec < 11 {
-            return Err(Error::unavailable(
-                "files are kept until every node in eddy_catalog.nodes is upgraded or removed",
-            ));
-        }
         self.ask(MetaRequest::AdvanceFence { compactions_below }, None).await.map(drop)
     }
 
@@ -53,13 +48,7 @@ impl MetaHandle {
             )
             .with_hint("Start a node with that role."));
         }
-        // If meta has stopped, the request says so.
-        self.inner
-            .state
-            .clone()
-            .wait_for(|state| state.codec >= codec::DISTRIBUTED_COMPACTION)
-            .await
-            .ok();
+
         self.ask(MetaRequest::Vacuum, None).await.map(drop)
     }
 }

@@ -7,7 +7,7 @@ mod nodes;
 use crate::cluster::feed;
 use crate::cluster::leader::{LeaderClient, follow_state};
 use crate::cluster::member::{MemberService, MetaMember};
-use crate::command::{MetaChange, NewRelation};
+use crate::command::NewRelation;
 use crate::coordinator::{BarrierCoordinator, CoordinatorConfig, MetaReply};
 use crate::driver::{CoordinatorDriver, OWN_NODE, QueuedMetaRequest, VersionSink, now};
 use crate::epochs;
@@ -16,10 +16,11 @@ use crate::raft::{RaftNode, RaftSettings};
 use crate::request::{INTERRUPTED, MetaRequest, MetaResponse};
 use crate::state::MetaState;
 use crate::status::{BarrierRecord, MetaStatus};
+use crate::upgrade;
 use eddyline_env::{clock, spawn};
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::control::{ExecutorEvent, ShardExecutor};
-use eddyline_protocol::{Catalog, Frontiers, StoreVersion, codec};
+use eddyline_protocol::{Catalog, Frontiers, StoreVersion};
 use eddyline_rpc::RpcTransport;
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, NodeId, ObjectId, Result, SqlState};
 use futures::stream::FuturesUnordered;
@@ -133,7 +134,7 @@ impl MetaHandle {
 
     /// Serves the state of a backup, which never changes.
     pub fn open_backup(dir: &Path, config: MetaConfig, backup: MetaState) -> Result<MetaHandle> {
-        let state = MetaState { nodes: BTreeMap::new(), ..backup };
+        let state = upgrade::finished(MetaState { nodes: BTreeMap::new(), ..backup });
         let lock = DirectoryLock::acquire(dir)?;
         Ok(MetaHandle::new(
             NodeId::default(),
@@ -293,8 +294,8 @@ impl MetaHandle {
             .clone()
             .ok_or_else(|| Error::internal("only a Raft member can run the coordinator"))?;
         let term = raft.await_leadership().await?;
-        if self.state().codec < codec::VERSION {
-            self.write_at_start(MetaChange::EnableCodec(codec::VERSION)).await?;
+        if let Some(change) = upgrade::finish(&self.state()) {
+            self.write_at_start(change).await?;
         }
         let state = self.state();
         // Readers may scan the tables of jobs that do not run.
@@ -342,7 +343,7 @@ impl MetaHandle {
         Ok(())
     }
 
-    fn state(&self) -> Arc<MetaState> {
+    pub(crate) fn state(&self) -> Arc<MetaState> {
         self.inner.state.borrow().clone()
     }
 
@@ -361,6 +362,10 @@ impl MetaHandle {
     pub fn weak_catalog(&self) -> impl Fn() -> Option<Arc<Catalog>> + Send + Sync + use<> {
         let inner = Arc::downgrade(&self.inner);
         move || Some(MetaHandle { inner: inner.upgrade()? }.catalog())
+    }
+
+    pub(crate) fn watch_state(&self) -> watch::Receiver<Arc<MetaState>> {
+        self.inner.state.clone()
     }
 
     pub fn watch_catalog(&self) -> watch::Receiver<Arc<Catalog>> {
@@ -395,28 +400,9 @@ impl MetaHandle {
 
     /// Sends a request with its default timeout, and waits until this node shows its effects.
     pub async fn request(&self, request: MetaRequest) -> Result<MetaReply> {
-        self.check_codec(&request)?;
+        self.check_readable(&request)?;
         let timeout = request.timeout();
         self.ask(request, timeout).await
-    }
-
-    /// Refuses a definition that a node of an earlier release could not read.
-    fn check_codec(&self, definition: &impl serde::Serialize) -> Result<()> {
-        let enabled = self.state().codec.max(codec::BASELINE);
-        if !self.is_standalone()
-            && enabled < codec::VERSION
-            && codec::encode(definition)?[0] > enabled
-        {
-            return Err(Error::unavailable(
-                "this statement needs every node in eddy_catalog.nodes upgraded or removed",
-            ));
-        }
-        Ok(())
-    }
-
-    /// Whether every node knows locks on names, which came with codec version 15.
-    pub fn has_name_locks(&self) -> bool {
-        self.is_standalone() || self.state().codec >= 15
     }
 
     /// The default parallelism of new jobs.

@@ -137,7 +137,7 @@ impl RaftStateMachine<TypeConfig> for MetaStateMachine {
             });
         }
         self.publish.send_replace(Arc::new(self.state.clone()));
-        if !self.is_wal_enabled && self.state.codec >= codec::INCREMENTAL_COMMITS {
+        if !self.is_wal_enabled {
             self.is_wal_enabled = self.writer.try_enable_wal();
         }
         if self.log_bytes > SNAPSHOT_LOG_BYTES

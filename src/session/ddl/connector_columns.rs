@@ -10,7 +10,6 @@ use crate::write::locks;
 use arrow::array::BinaryArray;
 use eddyline_env::{clock, spawn};
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::codec::FUNCTION_REVISIONS;
 use eddyline_protocol::control::{DEFINITION_LOCK, LockTarget};
 use eddyline_protocol::database::split_schema;
 use eddyline_protocol::{
@@ -28,11 +27,9 @@ fn has_reader(table: &Relation) -> bool {
         && table.spec.as_ref().is_some_and(|spec| !spec.is_pushed())
 }
 
-/// Whether a table's connector can get a plan that is undone after a rollback. Meta members of
-/// earlier releases would refuse it.
+/// Whether a table's connector can get a plan that is undone after a rollback.
 pub(super) fn has_interim_plan(committed: &Catalog, id: ObjectId) -> bool {
-    committed.codec >= FUNCTION_REVISIONS
-        && committed.relations.get(&id).is_some_and(|table| has_reader(table))
+    committed.relations.get(&id).is_some_and(|table| has_reader(table))
 }
 
 /// The plan for a table that has `reserved` storage for the columns of a transaction's `draft`.
@@ -101,7 +98,7 @@ pub(super) fn repair(catalog: &Catalog, id: ObjectId) -> Result<Option<CatalogCh
     let checks =
         job.graph.operators().filter(|kind| matches!(kind, OperatorKind::Filter { .. })).count();
     let checks_others =
-        !table.key.is_empty() && checks != eddyline_sql::required_generated(catalog, table).len();
+        !table.key.is_empty() && checks != eddyline_sql::required_generated(table).len();
     if !checks_others
         && !table.columns.iter().any(ColumnDef::is_reserved)
         && !job.graph.fragments.iter().any(reads_others)
@@ -170,24 +167,7 @@ impl Frontend {
     /// The same for the transactions that a crash has ended.
     pub(crate) fn restore_all_connector_columns(&self) {
         let catalog = self.catalog();
-        let needs_check = |column: &ColumnDef| {
-            !column.hidden && column.generated.is_some() && column.is_required()
-        };
-        if catalog.codec < FUNCTION_REVISIONS
-            && catalog
-                .relations
-                .values()
-                .any(|table| has_reader(table) && table.columns.iter().any(needs_check))
-        {
-            // Such a table gets its checks once all nodes are upgraded.
-            let frontend = self.clone();
-            spawn::task("upgrade of connectors' plans", async move {
-                while frontend.catalog().codec < FUNCTION_REVISIONS {
-                    clock::sleep(super::staging::RETRY).await;
-                }
-                frontend.restore_all_connector_columns();
-            });
-        }
+
         catalog
             .relations
             .keys()

@@ -3,7 +3,6 @@
 
 use crate::meta_client::MetaClient;
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::codec::FUNCTION_REVISIONS;
 use eddyline_protocol::{Catalog, Relation};
 use eddyline_sql::statement::AlterConnector;
 use eddyline_types::{Result, SqlState};
@@ -16,12 +15,10 @@ pub(super) fn expect(committed: &Catalog, seen: &Relation) -> Option<CatalogChan
     let has_connector = seen.spec.is_some() && seen.cdc_source().is_none();
     let is_published =
         committed.relations.contains_key(&seen.id) && !committed.staged.contains_key(&seen.id);
-    // A member of an earlier release would not compare the options.
-    (has_connector && is_published && committed.codec >= FUNCTION_REVISIONS).then(|| {
-        CatalogChange::Expect {
-            relation: Box::new(Relation { query: None, ..seen.clone() }),
-            readers: None,
-        }
+
+    (has_connector && is_published).then(|| CatalogChange::Expect {
+        relation: Box::new(Relation { query: None, ..seen.clone() }),
+        readers: None,
     })
 }
 

@@ -11,7 +11,6 @@ use eddyline_connect::Redactor;
 use eddyline_env::{clock, spawn};
 use eddyline_protocol::backfill::JobOptions;
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::codec::{FUNCTION_REVISIONS, ONLINE_CHANGES};
 use eddyline_protocol::database::stored_schema;
 use eddyline_protocol::plan::FragmentHead;
 use eddyline_protocol::replacement::PendingReplacement;
@@ -43,7 +42,6 @@ pub(crate) fn new_relation(session: &Session, create: &CreateRelation) -> Result
     let mut relation = stored(&create.relation);
     if let Some(definition) =
         relation.function.as_mut().and_then(|function| function.procedural.as_mut())
-        && session.frontend.catalog().codec >= FUNCTION_REVISIONS
     {
         definition.revision = eddyline_env::random::next_u64();
     }
@@ -52,9 +50,7 @@ pub(crate) fn new_relation(session: &Session, create: &CreateRelation) -> Result
         backfill_rate_limit: session.variables.backfill_rate_limit(),
         ..JobOptions::default()
     };
-    let options = Some(options)
-        .filter(|_| session.frontend.catalog().codec >= ONLINE_CHANGES)
-        .unwrap_or_default();
+
     Ok(NewRelation { options, sequences: create.sequences.iter().map(stored).collect(), ..new })
 }
 
@@ -242,13 +238,7 @@ pub(super) async fn check_connector(
     cancel: &CancelToken,
 ) -> Result<Vec<Notice>> {
     let Some(spec) = &relation.spec else { return Ok(Vec::new()) };
-    if session.catalog().codec < spec.required_codec() {
-        let message = format!(
-            "connector \"{}\" is not supported until all nodes are upgraded",
-            spec.connector
-        );
-        return Err(eddyline_types::Error::unsupported(message));
-    }
+
     super::subscriptions::check_unused(&session.catalog(), relation, spec)?;
     let revealed = session.with_secrets(spec)?;
     let is_sink = relation.kind == RelationKind::Sink;

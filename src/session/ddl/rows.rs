@@ -140,7 +140,7 @@ impl DdlRun<'_> {
             .race(self.session.frontend.serving().statement_rows(
                 &point,
                 &request,
-                bulk::part_bytes(self.session),
+                Some(bulk::part_bytes(self.session)),
             ))
             .await?;
         let table = point.relation(dml.relation)?.0;

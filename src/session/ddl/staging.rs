@@ -12,7 +12,6 @@ use crate::session::Session;
 use crate::write::commit::fail_point;
 use eddyline_env::{clock, random, spawn};
 use eddyline_protocol::catalog::{CatalogChange, secret_name};
-use eddyline_protocol::codec::{FUNCTION_REVISIONS, ONLINE_CHANGES};
 use eddyline_protocol::staging::StagingOwner;
 use eddyline_protocol::{Catalog, ColumnDef, JobStatus, Relation, RelationKind};
 use eddyline_raft_meta::command::NewRelation;
@@ -211,9 +210,7 @@ pub(crate) async fn prepare_commit(session: &mut Session, cancel: &CancelToken) 
             reserve_columns(run.session, table.id, cancel).await?;
         }
         // A plan from before a savepoint lacks the storage that was reserved after it.
-        if catalog.codec >= FUNCTION_REVISIONS
-            && let Some(change) = connector_columns::repair(&run.session.view.stored(), table.id)?
-        {
+        if let Some(change) = connector_columns::repair(&run.session.view.stored(), table.id)? {
             run.session.view.push(change)?;
         }
     }
@@ -293,7 +290,7 @@ pub(crate) fn swapped_jobs(committed: &Catalog, changes: &[CatalogChange]) -> BT
     };
     let relations = |change: &CatalogChange| match change {
         CatalogChange::Rewire { relation, graphs: Some(_) } => vec![relation.id],
-        CatalogChange::Supersede { pairs } if committed.codec >= ONLINE_CHANGES => {
+        CatalogChange::Supersede { pairs } => {
             pairs.iter().flat_map(|(old, new)| [*old, *new]).filter(has_feed).collect()
         }
         _ => Vec::new(),

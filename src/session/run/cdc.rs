@@ -181,16 +181,15 @@ async fn resolve(
     match BindEnvironment::of(session).bind_parsed(&create.completed(schema)?)?.as_ref() {
         BoundStatement::CreateRelation(create) => {
             let mut create = create.as_ref().clone();
-            if session.catalog().codec >= eddyline_protocol::codec::DOMAINS {
-                for (column, shown) in create
-                    .relation
-                    .columns
-                    .iter_mut()
-                    .zip(found.shown_types)
-                    .filter(|(_, shown)| shown.is_some())
-                {
-                    column.scalar_type = shown;
-                }
+
+            for (column, shown) in create
+                .relation
+                .columns
+                .iter_mut()
+                .zip(found.shown_types)
+                .filter(|(_, shown)| shown.is_some())
+            {
+                column.scalar_type = shown;
             }
             Ok(create)
         }

@@ -19,7 +19,6 @@ use eddyline_protocol::{Catalog, Relation};
 use eddyline_serving::CancelToken;
 use eddyline_serving::write::spilled::working_bytes;
 use eddyline_sql::statement::{BoundStatement, CopyIn, CopyOptions, ReplaySpec, SelectQuery};
-use eddyline_types::chunk::slice_bytes;
 use eddyline_types::{Epoch, Error, Result, SqlState};
 use futures::stream::{BoxStream, Fuse};
 use futures::{StreamExt, TryStreamExt};
@@ -96,21 +95,20 @@ pub type CopyRows = BoxStream<'static, Result<RecordBatch>>;
 struct CopyParts {
     batches: Fuse<CopyRows>,
     held: MemoryCharge,
-    max_bytes: Option<usize>,
+    max_bytes: usize,
 }
 
 impl CopyParts {
     async fn next(&mut self) -> Result<Option<RecordBatch>> {
         let mut part = Vec::new();
         let mut bytes = 0;
-        while self.max_bytes.is_none_or(|limit| bytes <= limit)
+        while bytes <= self.max_bytes
             && let Some(batch) = self.batches.try_next().await?
         {
-            bytes +=
-                if self.max_bytes.is_some() { working_bytes(&batch) } else { slice_bytes(&batch) };
+            bytes += working_bytes(&batch);
             part.push(batch);
             // Concurrent loads make do with smaller parts.
-            if self.held.resize(2 * bytes).is_err() && self.max_bytes.is_some() && part.len() > 1 {
+            if self.held.resize(2 * bytes).is_err() && part.len() > 1 {
                 break;
             }
             self.held.resize_or_wait(2 * bytes).await?;

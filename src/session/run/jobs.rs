@@ -85,8 +85,7 @@ pub(crate) async fn in_background(
         &create.relation,
     );
     let mut notices: Vec<Notice> = create.notices.iter().map(Notice::notice).collect();
-    new.options.is_background =
-        session.frontend.catalog().codec >= eddyline_protocol::codec::ONLINE_CHANGES;
+    new.options.is_background = true;
     let mut task = spawn::task("CREATE in the background", async move {
         let created = create::create_on_nodes(
             &*coordinator,

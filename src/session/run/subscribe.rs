@@ -12,7 +12,7 @@ use eddyline_env::clock;
 use eddyline_protocol::Relation;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::plan::change;
-use eddyline_protocol::subscription::{EXACT_POSITIONS, FeedPosition};
+use eddyline_protocol::subscription::FeedPosition;
 use eddyline_serving::feed::{ChangeBatch, FeedEvent, FeedStart};
 use eddyline_serving::{CancelToken, ReadFreshness};
 use eddyline_sql::statement::{FeedBegin, FeedDestination, FetchDirection, SubscribeStatement};
@@ -310,11 +310,7 @@ impl FeedCursor {
             return Ok(());
         }
         let FeedPosition { epoch, rows } = self.fetched;
-        let change = if session.frontend.catalog().codec >= EXACT_POSITIONS {
-            CatalogChange::AdvanceCursor { relation, cursor, epoch, rows }
-        } else {
-            CatalogChange::SetCursor { relation, cursor, epoch: Some(epoch) }
-        };
+        let change = CatalogChange::AdvanceCursor { relation, cursor, epoch, rows };
         session.frontend.coordinator().change_catalog(change).await?;
         self.acknowledged = Some(self.fetched);
         Ok(())

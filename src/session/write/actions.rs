@@ -68,7 +68,7 @@ impl ForeignKeyAction {
                 .columns
                 .iter()
                 .all(|column| !self.reference.child.key.contains(column));
-        bulk::part_bytes(session).filter(|_| keeps_keys).unwrap_or(usize::MAX)
+        if keeps_keys { bulk::part_bytes(session) } else { usize::MAX }
     }
 
     /// Locks and returns the referencing rows, if there are any.
@@ -80,8 +80,7 @@ impl ForeignKeyAction {
         let (reference, child) = (&self.reference, &self.reference.child);
         let point = query::latest(session, &[child.id])?;
         let mut found = cancel.race(reference.children(&point, &self.values)).await?;
-        let rows =
-            cancel.race(found.next_part(bulk::part_bytes(session).unwrap_or(usize::MAX))).await?;
+        let rows = cancel.race(found.next_part(bulk::part_bytes(session))).await?;
         if self.kind == ReferentialAction::Restrict || rows.num_rows() == 0 {
             return reference.refuse_referenced(&rows).map(|()| None);
         }

@@ -7,7 +7,6 @@ use crate::run::query;
 use crate::session::Session;
 use arrow::array::{Array, BinaryArray, RecordBatch};
 use eddyline_protocol::Relation;
-use eddyline_protocol::codec::ONLINE_CHANGES;
 use eddyline_protocol::control::{DmlChanges, DmlKind};
 use eddyline_serving::reader::RelationReader;
 use eddyline_serving::write::conflict::{self, InsertRequest};
@@ -24,11 +23,9 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use std::sync::Arc;
 
-/// The size from which a statement's rows come in parts; `None` while a node of an earlier release
-/// could not commit them.
-pub(crate) fn part_bytes(session: &Session) -> Option<usize> {
-    (session.frontend.catalog().codec >= ONLINE_CHANGES)
-        .then(|| session.frontend.serving().store().spill_bytes())
+/// The size from which a statement's rows come in parts.
+pub(crate) fn part_bytes(session: &Session) -> usize {
+    session.frontend.serving().store().spill_bytes()
 }
 
 /// Adds locked changes to the open transaction's temporary files, without a check.
@@ -236,7 +233,7 @@ impl<'a> BulkWrite<'a> {
             }
             bytes += working_bytes(&rows);
             part.inserts.push(Chunk::append_only(rows));
-            if part_bytes(session).is_some_and(|limit| bytes > limit) {
+            if bytes > part_bytes(session) {
                 spill(session, &self.table, &std::mem::take(&mut part)).await?;
                 bytes = 0;
             }

@@ -134,9 +134,7 @@ pub(crate) async fn collect(
         .map(|chunk| slice_bytes(chunk.batch()))
         .sum();
     let held = session.account.hold(bytes);
-    if bulk::part_bytes(session)
-        .is_some_and(|limit| held.is_err() || session.transaction.changes().bytes() + bytes > limit)
-    {
+    if held.is_err() || session.transaction.changes().bytes() + bytes > bulk::part_bytes(session) {
         return Box::pin(bulk::spill(session, table, changes)).await;
     }
     let desc = query::latest(session, &[])?.relation(table.id)?.1;
@@ -292,9 +290,7 @@ impl<'a> ConstraintEnforcer<'a> {
             actions.iter().map(ForeignKeyAction::memory_bytes).sum::<usize>()
         };
         let are_deletes = self.actions.iter().all(|action| action.successors.is_none());
-        if are_deletes
-            && bulk::part_bytes(session).is_some_and(|limit| bytes(&self.actions) > limit)
-        {
+        if are_deletes && bytes(&self.actions) > bulk::part_bytes(session) {
             Box::pin(self.run_actions(session)).await?;
         }
         self.held.iter_mut().try_for_each(|held| held.resize(bytes(&self.actions)))

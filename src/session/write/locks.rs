@@ -6,7 +6,6 @@ use crate::session::Session;
 use arrow::array::{Array, ArrayRef, BinaryArray, BooleanArray, RecordBatch};
 use eddyline_env::clock;
 use eddyline_protocol::control::{DEFINITION_LOCK, DmlChanges, DmlKind, LockTarget};
-use eddyline_protocol::{Catalog, codec};
 use eddyline_raft_meta::MetaRequest;
 use eddyline_serving::write::constraints::ResolvedForeignKey;
 use eddyline_serving::write::keys::{EncodedKeyValues, KeySpec, table_keys};
@@ -184,11 +183,6 @@ pub(crate) async fn new_references(
 /// Shared by every FOR KEY SHARE on a table, and the prefix of its lock on each row.
 const KEY_LOCK: &[u8] = b"key ";
 
-/// Sessions of an earlier release remove keys without their locks.
-fn has_key_locks(catalog: &Catalog) -> bool {
-    catalog.codec >= codec::INCREMENTAL_COMMITS
-}
-
 /// The locks of FOR KEY SHARE on some table keys. Many escalate to one.
 fn key_locks(rows: &BinaryArray) -> Vec<Vec<u8>> {
     if rows.len() > MAX_ROWS {
@@ -204,7 +198,7 @@ pub(crate) fn of_removal(
     table: ObjectId,
     changes: &DmlChanges,
 ) -> Result<Option<BinaryArray>> {
-    if changes.changes.is_empty() || !has_key_locks(point.catalog()) {
+    if changes.changes.is_empty() {
         return Ok(None);
     }
     let mut names = key_locks(&removed_keys(&point.relation(table)?.1, changes)?);
@@ -291,11 +285,8 @@ impl SelectedLocks {
     fn of(point: &ReadPoint, clause: &LockingClause, found: &RecordBatch) -> Result<Self> {
         let (table, catalog) = (clause.relation, point.catalog());
         let rows = table_keys(point, table, found)?;
-        let mode = if has_key_locks(catalog) && rows.len() <= MAX_ROWS {
-            clause.mode
-        } else {
-            clause.mode.max(RowLockMode::Share)
-        };
+        let mode =
+            if rows.len() <= MAX_ROWS { clause.mode } else { clause.mode.max(RowLockMode::Share) };
         let (mut shared, mut exclusive) = (Vec::new(), Vec::new());
         match mode {
             RowLockMode::KeyShare => {
@@ -315,7 +306,7 @@ impl SelectedLocks {
             }
             RowLockMode::Share | RowLockMode::NoKeyUpdate => {}
             RowLockMode::Update => {
-                exclusive.extend(key_locks(&rows).into_iter().filter(|_| has_key_locks(catalog)));
+                exclusive.extend(key_locks(&rows));
                 for (child, key) in catalog.referencing(table) {
                     let spec = ResolvedForeignKey::new(point, child, key)?.parent_spec;
                     if rows.len() > MAX_ROWS {

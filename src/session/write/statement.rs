@@ -86,7 +86,7 @@ async fn run_once(
             let read = short.read.as_ref().map(|lookup| query::read_of(lookup, parameters));
             request.short = Some((read.transpose()?, &*short.exprs));
         }
-        let parts = serving.statement_rows(&point, &request, bulk::part_bytes(session));
+        let parts = serving.statement_rows(&point, &request, Some(bulk::part_bytes(session)));
         let parts = cancel.race(parts).await?;
         if parts.has_more() {
             if locks.lock_table(session, &point, relation.id).await? == Stale {

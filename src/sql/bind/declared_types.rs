@@ -61,29 +61,17 @@ impl Binder<'_> {
     /// A nullable column of a type.
     pub(super) fn declared_type(&self, name: &str, sql: &Sql) -> Result<ColumnDef> {
         let column = self.type_at(sql, 0)?;
-        let has_canonical_keys =
-            self.has_extended_types() && eddyline_types::key::has_variants(&column.data_type);
+        let has_canonical_keys = eddyline_types::key::has_variants(&column.data_type);
         Ok(ColumnDef { name: name.to_owned(), has_canonical_keys, ..column })
-    }
-
-    /// Whether all nodes read [`ColumnDef::scalar_type`].
-    pub(super) fn keeps_scalar_types(&self) -> bool {
-        self.context.catalog.codec >= eddyline_protocol::codec::SCALAR_TYPES
-    }
-
-    pub(super) fn has_extended_types(&self) -> bool {
-        self.context.catalog.codec >= eddyline_protocol::codec::EXTENDED_TYPES
     }
 
     fn type_at(&self, sql: &Sql, depth: usize) -> Result<ColumnDef> {
         let column = self.stored_type(sql, depth)?;
         let is_lost = |written: &SqlType| {
             if let SqlType::QualifiedInterval(..) = written.element() {
-                return self.context.catalog.codec >= eddyline_protocol::codec::DOMAINS;
+                return true;
             }
-            (self.keeps_scalar_types() || sql_types::is_extended(&column.data_type))
-                && column.declared.is_none()
-                && *written != column.sql_type()
+            column.declared.is_none() && *written != column.sql_type()
         };
         let lost =
             types::builtin_type(sql).ok().filter(is_lost).map(|written| written.element().clone());

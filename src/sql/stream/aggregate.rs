@@ -10,7 +10,6 @@ use eddyline_expr::encode::{column_name, encode_positional};
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::ordering::without_canonical;
 use eddyline_expr::vector_totals;
-use eddyline_protocol::codec::PACKED;
 use eddyline_protocol::plan::{AggFunction, Expr, OrderedSetCall, OrderedSetKind};
 use eddyline_types::key::hashes_by_value;
 use eddyline_types::{Error, Result};
@@ -141,8 +140,7 @@ impl StreamPlanner<'_> {
         below: &mut AggProjection<'_>,
         shift: usize,
     ) -> Result<AggStrategy> {
-        let has_statistics = self.catalog.codec >= PACKED;
-        if functions.iter().all(|f| kind(f).is_some() || has_statistics && statistic(f).is_some()) {
+        if functions.iter().all(|f| kind(f).is_some() || statistic(f).is_some()) {
             let call = |f: &&AggregateFunction| Ok(call(f, below)?.mapped(|column| column + shift));
             return functions.iter().map(call).collect::<Result<_>>().map(AggStrategy::Hash);
         }

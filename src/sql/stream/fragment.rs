@@ -61,9 +61,7 @@ pub(crate) struct GraphBuilder {
     pub expiries: Vec<StateExpiry>,
     /// The fragments of inputs that were built first, by the origins of their watermarks.
     pub origins: BTreeMap<u32, FragmentId>,
-    /// Whether aggregates may have two phases and share their state: every node must know the plans
-    /// of a recent codec.
-    pub shares_work: bool,
+
     /// The aggregates that occur several times, by [`super::sharing::fingerprint`], and the
     /// fragment of each once it is built.
     pub repeated: BTreeMap<String, Option<FragmentId>>,
@@ -80,21 +78,14 @@ impl GraphBuilder {
             next: [1, 1, 1, 3],
             expiries,
             origins,
-            shares_work: false,
+
             repeated,
         }
     }
 
-    /// A builder for the tree of a query, with all that the cluster's codec allows.
-    pub(crate) fn for_query(relation: &Relation, tree: &StreamPlan, codec: u8) -> Self {
-        match codec >= eddyline_protocol::codec::PACKED {
-            true => GraphBuilder {
-                shares_work: true,
-                repeated: super::sharing::repeated(tree),
-                ..GraphBuilder::new(relation)
-            },
-            false => GraphBuilder::new(relation),
-        }
+    /// A builder for the tree of a query.
+    pub(crate) fn for_query(relation: &Relation, tree: &StreamPlan) -> Self {
+        GraphBuilder { repeated: super::sharing::repeated(tree), ..GraphBuilder::new(relation) }
     }
 
     fn number(&mut self, kind: usize) -> u32 {
@@ -615,7 +606,6 @@ pub(crate) fn view_job(
     tree: StreamPlan,
     names: &[String],
     relation: &Relation,
-    codec: u8,
 ) -> Result<PlannedJob> {
     let visible = names.len();
     // Hidden columns that are no part of the key are of no use here.
@@ -646,7 +636,7 @@ pub(crate) fn view_job(
         taken.push(name.clone());
         *field = field.clone().with_name(name);
     }
-    let mut builder = GraphBuilder::for_query(relation, &tree, codec);
+    let mut builder = GraphBuilder::for_query(relation, &tree);
     let mut open = builder.open_tree(&tree)?;
     let watermarked = builder.publish_watermarks(&mut open, &tree, visible);
     let mut fields = tree.schema.clone();

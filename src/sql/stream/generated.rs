@@ -13,12 +13,9 @@ use datafusion::logical_expr::{Expr as Logical, ident, lit};
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::functions::domains::CHECKED;
 use eddyline_expr::walk::WalkTree;
-use eddyline_protocol::codec::FUNCTION_REVISIONS;
 use eddyline_protocol::{Catalog, ColumnDef, Expr, OperatorKind, Relation};
 use eddyline_types::Result;
 
-/// The codec version from which all nodes can run the checks.
-const GENERATED_CHECKS: u8 = FUNCTION_REVISIONS;
 /// How the text of a fitted value starts in a stored plan.
 const FITTED: &str = "ASSIGN(";
 
@@ -40,7 +37,7 @@ pub(crate) fn fitted(
         || column.declared.as_ref().is_some_and(|declared| declared.modifier().is_some());
     // Rounding a processing time down could put it behind its watermark.
     let follows_clock = || relation.time.watermark.is_some() && is_processing_time(column);
-    if catalog.codec < GENERATED_CHECKS || column.hidden || !has_modifier || follows_clock() {
+    if column.hidden || !has_modifier || follows_clock() {
         return Ok(value);
     }
     let declared = column.sql_type();
@@ -111,9 +108,8 @@ pub(super) fn planned(
 
 /// The generated columns in which a connector's rows cannot have NULL. Its plan has one filter for
 /// each.
-pub fn required_generated<'a>(catalog: &Catalog, relation: &'a Relation) -> Vec<&'a ColumnDef> {
-    let is_checked = catalog.codec >= GENERATED_CHECKS
-        && relation.spec.as_ref().is_some_and(|spec| !spec.is_pushed());
+pub fn required_generated(relation: &Relation) -> Vec<&ColumnDef> {
+    let is_checked = relation.spec.as_ref().is_some_and(|spec| !spec.is_pushed());
     relation
         .columns
         .iter()
@@ -125,11 +121,7 @@ pub fn required_generated<'a>(catalog: &Catalog, relation: &'a Relation) -> Vec<
 
 /// The predicates of those filters. Each fails for a NULL, which drops the row with an error
 /// record.
-pub(super) fn null_checks(
-    catalog: &Catalog,
-    relation: &Relation,
-    rows: &Schema,
-) -> Result<Vec<Expr>> {
+pub(super) fn null_checks(relation: &Relation, rows: &Schema) -> Result<Vec<Expr>> {
     let check = |column: &ColumnDef| {
         let message =
             format!("null value in column \"{}\" violates not-null constraint", column.name);
@@ -148,14 +140,10 @@ pub(super) fn null_checks(
             ..encode_expr(&value.is_not_null(), &schema)?
         })
     };
-    required_generated(catalog, relation).into_iter().map(check).collect()
+    required_generated(relation).into_iter().map(check).collect()
 }
 
 /// The rows that pass [`null_checks`].
-pub(super) fn without_nulls(
-    catalog: &Catalog,
-    relation: &Relation,
-    rows: StreamPlan,
-) -> Result<StreamPlan> {
-    Ok(null_checks(catalog, relation, &rows.arrow_schema())?.into_iter().fold(rows, filter_plan))
+pub(super) fn without_nulls(relation: &Relation, rows: StreamPlan) -> Result<StreamPlan> {
+    Ok(null_checks(relation, &rows.arrow_schema())?.into_iter().fold(rows, filter_plan))
 }

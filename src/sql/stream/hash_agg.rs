@@ -59,8 +59,7 @@ impl GraphBuilder {
             closes,
             partial_input: None,
         };
-        let has_two_phases =
-            self.shares_work && node.calls.iter().all(|call| call.multiset.is_none());
+        let has_two_phases = node.calls.iter().all(|call| call.multiset.is_none());
         let (StreamOp::Exchange { hash }, true) = (&input.op, has_two_phases) else {
             return self.chain(plan, OperatorKind::HashAgg(Box::new(node)));
         };
@@ -105,8 +104,7 @@ impl GraphBuilder {
         let is_alike = |other: &StreamAggCall| {
             let has_same_rows =
                 other.distinct == call.distinct && (call.distinct || other.filter == call.filter);
-            self.shares_work
-                && has_same_rows
+            has_same_rows
                 && other.argument == call.argument
                 && other.keeps_values(input.append_only)
         };

@@ -3,7 +3,7 @@
 use super::MAIN_TABLE;
 use super::fragment::PlannedJob;
 use super::plan::{StreamOp, StreamPlan};
-use eddyline_protocol::{Catalog, ColumnDef, FragmentGraph, Relation, RelationKind, codec};
+use eddyline_protocol::{Catalog, ColumnDef, FragmentGraph, Relation, RelationKind};
 use eddyline_types::key::hashes_by_value;
 use eddyline_types::sql_types::NUMERIC;
 
@@ -33,9 +33,7 @@ pub(super) fn distributed_columns(catalog: &Catalog, table: &Relation) -> usize 
     match catalog.relations.get(&table.id).or_else(namesake).and_then(|old| catalog.rows_table(old))
     {
         Some(stored) => stored.distribution.max(1),
-        None if has_parallel_ingestion || catalog.codec < codec::PREFIX_DISTRIBUTION => {
-            table.key.len()
-        }
+        None if has_parallel_ingestion => table.key.len(),
         None => 1,
     }
 }

@@ -196,7 +196,7 @@ impl StreamPlanner<'_> {
                 &all,
                 &mut self.origins,
             );
-            let source = without_nulls(self.catalog, &relation, source)?;
+            let source = without_nulls(&relation, source)?;
             let mut columns = wanted;
             columns.extend(source.key.iter().flatten().copied());
             return Ok(source.select(columns));

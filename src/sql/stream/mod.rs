@@ -100,8 +100,7 @@ fn lowered(
         closes: binder.parsed.tree.emits_on_close(),
         origins: 0,
         lookups: Vec::new(),
-        shares_indexes: is_allowed
-            && binder.context.catalog.codec >= eddyline_protocol::codec::PACKED,
+        shares_indexes: is_allowed,
         is_cost_based,
         estimator,
         state: Some(Default::default()),
@@ -168,14 +167,13 @@ pub(crate) fn plan_query(
         time::filter::check_closed(&query.tree)?;
     }
     let job = match target {
-        None => fragment::view_job(query.tree, &names, relation, binder.context.catalog.codec)?
-            .with_canonical_numbers(),
+        None => fragment::view_job(query.tree, &names, relation)?.with_canonical_numbers(),
         Some(target) => {
             if target.is_ambiguous(&query.tree)? {
                 query =
                     cheapest(binder, &target.one_row_per_key(planned.plan)?, need_key, relation)?;
             }
-            target.job(&query.tree, relation, binder.context.catalog.codec)?
+            target.job(&query.tree, relation)?
         }
     };
     let fragment::PlannedJob { graph, columns, key, append_only, watermarked, tree } = job;

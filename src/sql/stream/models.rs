@@ -99,7 +99,7 @@ pub(super) fn plan_index(
         }
     };
     let names: Vec<String> = tree.schema.iter().enumerate().map(name).collect();
-    view_job(tree, &names, index, 0)
+    view_job(tree, &names, index)
 }
 
 /// All versions of the rows of a scan that has all columns: those `wanted` of them and of the

@@ -11,7 +11,7 @@ use crate::statement::NEW_RELATION;
 use arrow::datatypes::Schema;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use eddyline_expr::ordering::canonical;
-use eddyline_protocol::plan::{EVENT_TIME_CODEC, SinkLog, SinkMode, SinkNode};
+use eddyline_protocol::plan::{SinkLog, SinkMode, SinkNode};
 use eddyline_protocol::{ConnectorSpec, OperatorKind, Relation};
 use eddyline_types::{Error, Result, SqlState};
 
@@ -112,13 +112,8 @@ impl<'a> SinkPlanner<'a> {
         first_rows(plan, on, Vec::new(), datafusion::common::Column::new_unqualified("first"))
     }
 
-    pub(crate) fn job(
-        &self,
-        tree: &StreamPlan,
-        relation: &Relation,
-        codec: u8,
-    ) -> Result<PlannedJob> {
-        let mut builder = GraphBuilder::for_query(relation, tree, codec);
+    pub(crate) fn job(&self, tree: &StreamPlan, relation: &Relation) -> Result<PlannedJob> {
+        let mut builder = GraphBuilder::for_query(relation, tree);
         let append_only = tree.append_only;
         if self.is_blackhole() {
             let tree = tree.clone().select((0..self.visible).collect());
@@ -191,7 +186,7 @@ impl<'a> SinkPlanner<'a> {
             // Without a key, the whole row identifies a version.
             key: if key.is_empty() { (0..self.visible).collect() } else { key.clone() },
             mode,
-            watermarks: if self.spec.target_table().is_some() && codec >= EVENT_TIME_CODEC {
+            watermarks: if self.spec.target_table().is_some() {
                 time_bounds(&tree)
             } else {
                 Vec::new()

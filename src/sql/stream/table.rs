@@ -270,7 +270,6 @@ pub(crate) fn table_graph(
 ) -> Result<FragmentGraph> {
     if relation.key.is_empty() {
         let rows = generated::without_nulls(
-            catalog,
             relation,
             source_plan(catalog, &Arc::new(relation.clone()), false)?,
         )?;
@@ -278,7 +277,6 @@ pub(crate) fn table_graph(
             rows,
             &Vec::from_iter(relation.columns.iter().map(|column| column.name.clone())),
             relation,
-            0,
         )?
         .graph);
     }
@@ -311,7 +309,7 @@ pub(crate) fn table_graph(
         watermark.map_or(Ok(()), |(def, origin)| {
             builder.push_watermark(&mut open, relation, def, origin)
         })?;
-        for predicate in generated::null_checks(catalog, relation, &source.arrow_schema())? {
+        for predicate in generated::null_checks(relation, &source.arrow_schema())? {
             builder.push(&mut open, OperatorKind::Filter { predicate }, source.arrow_schema());
         }
         feeds.push(builder.close(open));
@@ -416,8 +414,7 @@ pub(crate) fn plan_index(
         rows.schema.iter().map(|field| field.name().clone()).collect(),
         keys::distribution(&columns, &key[..1]),
     );
-    let mut job =
-        view_job(StreamPlan { key: Some(key), ..rows }.exchange(first), &names, index, 0)?;
+    let mut job = view_job(StreamPlan { key: Some(key), ..rows }.exchange(first), &names, index)?;
     keys::set_equality(&mut job.graph, &columns);
     job.graph.expiries = retention(table).into_iter().collect();
     Ok(job)

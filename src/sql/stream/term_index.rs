@@ -62,7 +62,7 @@ pub(super) fn plan_index(
     let mut entries = StreamPlan { key: Some(all), dist: RowDistribution::Any, ..lists.above(op) };
     entries.schema[0] = entries.schema[0].clone().with_data_type(DataType::Binary);
     let names = Vec::from_iter(entries.schema.iter().map(|field| field.name().clone()));
-    let mut job = view_job(entries.exchange(vec![0]), &names, index, 0)?;
+    let mut job = view_job(entries.exchange(vec![0]), &names, index)?;
     let columns = [ColumnDef::new("", DataType::Binary)]
         .into_iter()
         .chain(table.key.iter().map(|at| table.columns[*at].clone()));

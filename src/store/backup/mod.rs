@@ -49,10 +49,7 @@ pub struct Backup {
     /// A snapshot of meta's state.
     pub state: Vec<u8>,
     /// As [`BackupInfo::created_ms`], by the server's clock. 0 before codec version 18.
-    #[serde(
-        deserialize_with = "codec::since::<18, _, _>",
-        serialize_with = "codec::added_in::<18, _, _>"
-    )]
+    #[serde(deserialize_with = "codec::since::<18, _, _>")]
     pub created_ms: u64,
 }
 
@@ -286,11 +283,7 @@ impl Store {
             objects: version.files().map(|f| f.object.clone()).collect(),
             bytes: version.files().map(|f| f.size_bytes).sum(),
             state,
-            created_ms: if version.codec >= codec::TIMELINES {
-                clock::unix_millis() + 1
-            } else {
-                0
-            },
+            created_ms: clock::unix_millis() + 1,
         };
         let body = codec::encode(&backup)?;
         let mut bytes = BytesMut::with_capacity(body.len() + 4);

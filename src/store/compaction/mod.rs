@@ -22,7 +22,7 @@ use crate::store::Store;
 use claims::{LevelClaim, LevelClaims};
 use eddyline_env::clock;
 use eddyline_protocol::version::VacuumStep;
-use eddyline_protocol::{SstInfo, StoreVersion, VersionDelta, codec};
+use eddyline_protocol::{SstInfo, StoreVersion, VersionDelta};
 use eddyline_types::Result;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
@@ -76,18 +76,12 @@ impl CompactionScheduler {
             Some((request, _)) => {
                 picker.vacuum(*request).or_else(|| picker.level_0(picker::SMALL_FAN_IN))
             }
-            None => picker.by_size().or_else(|| self.reclaim(version, picker)),
+            None => picker.by_size().or_else(|| self.reclaim(picker)),
         }
     }
 
-    fn reclaim(
-        &mut self,
-        version: &StoreVersion,
-        picker: &CompactionPicker<'_>,
-    ) -> Option<CompactionTask> {
-        // With estimated tombstone counts, a rewrite might not lower the estimate.
-        if version.codec < codec::COLUMN_GROUPS
-            || !picker.are_levels_idle()
+    fn reclaim(&mut self, picker: &CompactionPicker<'_>) -> Option<CompactionTask> {
+        if !picker.are_levels_idle()
             || self.last_reclaim.is_some_and(|at| at.elapsed() < RECLAIM_INTERVAL)
         {
             return None;

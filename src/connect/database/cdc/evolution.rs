@@ -269,14 +269,7 @@ impl<S> CdcTable<S> {
             let is_live = |at: &usize| {
                 self.state.schema.source_of(*at).is_some() && *at < self.relation.columns.len()
             };
-            let mut positions = self.state.schema.positions(number).filter(is_live);
-            match self.mode.is_positional {
-                true => positional_name(positions),
-                false => positions
-                    .next()
-                    .map(|at| self.relation.columns[at].name.clone())
-                    .unwrap_or_default(),
-            }
+            positional_name(self.state.schema.positions(number).filter(is_live))
         };
         let timestamp =
             self.options.timestamp.as_ref().and_then(|name| self.relation.position_of(name));

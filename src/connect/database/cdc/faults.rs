@@ -96,9 +96,11 @@ impl<D: CdcDatabase> CdcReader<D> {
 
     /// Copies the tables again that an earlier release may have left wrong.
     pub(super) async fn check_upgraded_tables(&mut self) -> Result<()> {
-        for (id, table) in self.tables.iter_mut().filter(|(_, table)| {
-            table.state.is_unchecked && table.is_described && table.mode.is_positional
-        }) {
+        for (id, table) in self
+            .tables
+            .iter_mut()
+            .filter(|(_, table)| table.state.is_unchecked && table.is_described)
+        {
             let columns = table.state.schema.captured().unwrap_or_default().columns;
             let has_user_types = table.options.snapshot
                 && columns.iter().any(|column| !column.type_versions.is_empty());
@@ -115,7 +117,7 @@ impl<D: CdcDatabase> CdcReader<D> {
     pub(super) async fn publish_faults(&mut self) {
         let catalog = self.context.catalog.borrow().clone();
         let mut changed = Vec::new();
-        for (id, table) in self.tables.iter().filter(|(_, table)| table.mode.is_positional) {
+        for (id, table) in &self.tables {
             let known = catalog.faults.get(id);
             let fault = match &table.state.phase {
                 _ if table.is_stale() || self.gap.is_some() => Some(RelationFault::Stale),

@@ -25,7 +25,6 @@ use async_trait::async_trait;
 use eddyline_env::{clock, spawn};
 use eddyline_protocol::Relation;
 use eddyline_protocol::cdc::{LOG_SPLIT, table_split};
-use eddyline_protocol::codec::ONLINE_CHANGES;
 use eddyline_types::{Error, ErrorKind, ObjectId, Result};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -337,11 +336,7 @@ impl<D: CdcDatabase> CdcReader<D> {
                 self.add_table(relation)?;
             }
             let is_staged = catalog.staged.contains_key(&relation.id);
-            let mode = SchemaMode {
-                changes_schema: self.options.changes_schema,
-                is_staged,
-                is_positional: catalog.codec >= ONLINE_CHANGES,
-            };
+            let mode = SchemaMode { changes_schema: self.options.changes_schema, is_staged };
             if let Some(table) = self
                 .tables
                 .get_mut(&relation.id)

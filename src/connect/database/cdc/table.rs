@@ -111,8 +111,6 @@ pub(super) struct SchemaMode {
     pub changes_schema: bool,
     /// It belongs to an open transaction, so it cannot be altered.
     pub is_staged: bool,
-    /// All nodes read headers with positions.
-    pub is_positional: bool,
 }
 
 /// What the upstream catalog says of a table, from a [`super::contract::LogPosition::offset`] on.

@@ -10,7 +10,6 @@ use crate::session::Session;
 use eddyline_env::{clock, random, spawn};
 use eddyline_protocol::backfill::FailedJob;
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::codec::ONLINE_CHANGES;
 use eddyline_protocol::database::split_schema;
 use eddyline_protocol::replacement::PendingReplacement;
 use eddyline_protocol::role::ROOT;
@@ -31,7 +30,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) fn is_requested(session: &Session, replace: &ReplaceRelations) -> bool {
     let catalog = session.catalog();
     session.variables.is_on("background_ddl")
-        && catalog.codec >= ONLINE_CHANGES
         && matches!(replace.successor, ReplacementDefinition::Statement(_))
         && catalog
             .relations

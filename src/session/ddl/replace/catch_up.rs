@@ -8,7 +8,6 @@ use eddyline_connect::{has_backlog, is_paused, offset_position};
 use eddyline_env::clock;
 use eddyline_protocol::OperatorKind;
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::codec::ONLINE_CHANGES;
 use eddyline_protocol::replacement::{AcceptedChanges, InputDifference};
 use eddyline_protocol::{
     Catalog, ConnectorSpec, FragmentGraph, FragmentHead, JobStatus, Relation, RelationKind,
@@ -76,11 +75,7 @@ pub(super) async fn read_backlog(
             .relations
             .get(&id)
             .ok_or_else(|| Error::cancelled("the replacement was cancelled or dropped"))?;
-        let Some(job) = catalog
-            .jobs
-            .get(&id.into())
-            .filter(|_| relation.table.is_some() && catalog.codec >= ONLINE_CHANGES)
-        else {
+        let Some(job) = catalog.jobs.get(&id.into()).filter(|_| relation.table.is_some()) else {
             return Ok(());
         };
         let readers = sources(&job.graph).filter(|(_, spec)| !is_paused(spec)).count() as u64
@@ -147,7 +142,7 @@ async fn reach_offsets(
             .map(|(source, _)| source)
     };
     let mut shared = Vec::new();
-    for (old, new) in pairs.iter().copied().filter(|_| catalog.codec >= ONLINE_CHANGES) {
+    for (old, new) in pairs.iter().copied() {
         shared.extend(
             read_by(old)
                 .filter(|source| read_by(new).any(|other| other == *source))

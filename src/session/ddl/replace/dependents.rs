@@ -3,7 +3,6 @@
 use crate::prepared::BindEnvironment;
 use crate::session::{Session, SessionStatement};
 use eddyline_protocol::catalog::{BoundInput, CatalogChange};
-use eddyline_protocol::codec::ONLINE_CHANGES;
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::replacement::InputDifference;
 use eddyline_protocol::{
@@ -191,9 +190,7 @@ impl ReplacementCatalogs {
     pub fn keep(&self, session: &Session, old: &Relation) -> Result<KeepOutcome> {
         let mut relation = self.redirected(old);
         let is_affected = old.depends_on.iter().any(|id| self.successors.contains_key(id));
-        if self.before.codec < ONLINE_CHANGES && old.function.is_none() {
-            return Ok(Err(RewireObstacle::new("not all nodes are upgraded")));
-        }
+
         if let Some(domain) = self.changed_domain(old) {
             return Ok(Err(RewireObstacle::new(format!(
                 "domain \"{}\" is part of its plan",

@@ -17,7 +17,6 @@ use crate::session::{Session, SessionStatement};
 use crate::write::constraints;
 use dependents::{KeepOutcome, ReplacementCatalogs, created};
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::codec::ONLINE_CHANGES;
 use eddyline_protocol::plan::SINK_POSITION;
 use eddyline_protocol::replacement::PendingReplacement;
 use eddyline_protocol::{Relation, RelationKind};
@@ -405,8 +404,7 @@ impl DdlRun<'_> {
         let id = match definition {
             Some(ReplacementDefinition::Staged(id)) => *id,
             _ => {
-                let pending = (catalogs.after.codec >= ONLINE_CHANGES)
-                    .then_some(PendingReplacement { old: old.id, allows_loss: false });
+                let pending = Some(PendingReplacement { old: old.id, allows_loss: false });
                 self.build(&self.bind_successor(catalogs, old, definition)?, pending).await?
             }
         };

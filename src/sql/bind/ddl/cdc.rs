@@ -142,9 +142,7 @@ pub(super) fn bind_table(
 ) -> Result<BoundStatement> {
     relation.depends_on = vec![source(binder, from)?.id];
     let spec = table_spec(tree, table)?;
-    if spec.has_cdc_events() || spec.options.contains_key(INCLUDE_TIMESTAMP) {
-        check_upgraded(binder)?;
-    }
+
     relation.append_only = spec.has_cdc_events();
     allow_nulls(&mut relation);
     relation.spec =
@@ -156,7 +154,7 @@ pub(super) fn bind_table(
     super::user_types::check_columns(binder, &relation)?;
     super::time::bind_time(binder, tree, &mut relation)?;
     relation.table = Some(stream::MAIN_TABLE);
-    super::constraints::distribute(binder, &mut relation, &tree.distributed_by)?;
+    super::constraints::distribute(&mut relation, &tree.distributed_by)?;
     let graph = stream::table::plan_table(binder, &relation)?;
     Ok(created(relation, Some(graph), tree.if_not_exists, Vec::new()))
 }
@@ -181,15 +179,6 @@ fn allow_nulls(table: &mut Relation) {
     }
 }
 
-pub(super) fn check_upgraded(binder: &Binder<'_>) -> Result<()> {
-    match binder.context.catalog.codec >= eddyline_protocol::codec::ONLINE_CHANGES {
-        true => Ok(()),
-        false => Err(Error::unsupported(
-            "this is not supported in a captured table until all nodes are upgraded",
-        )),
-    }
-}
-
 /// Whether the columns of a source's tables may be renamed.
 pub(super) fn check_rename(binder: &Binder<'_>, source: eddyline_types::ObjectId) -> Result<()> {
     if binder
@@ -206,7 +195,7 @@ pub(super) fn check_rename(binder: &Binder<'_>, source: eddyline_types::ObjectId
         )
         .with_hint("Rename it in a view."));
     }
-    check_upgraded(binder)
+    Ok(())
 }
 
 /// Prepares the successor of a table that gets other types or another key.

@@ -338,17 +338,9 @@ pub(super) fn without_foreign_keys(
 }
 
 /// Applies DISTRIBUTED BY, if it names any columns.
-pub(super) fn distribute(
-    binder: &Binder<'_>,
-    table: &mut Relation,
-    names: &[crate::parse::LocatedName],
-) -> Result<()> {
+pub(super) fn distribute(table: &mut Relation, names: &[crate::parse::LocatedName]) -> Result<()> {
     let Some(first) = names.first() else { return Ok(()) };
-    if binder.context.catalog.codec < eddyline_protocol::codec::PREFIX_DISTRIBUTION {
-        return Err(Error::unsupported(
-            "DISTRIBUTED BY is not supported until all nodes are upgraded",
-        ));
-    }
+
     let columns = names.iter().map(|column| {
         dml::visible_column(table, &column.name).map_err(|e| e.with_position(column.position))
     });

@@ -125,16 +125,15 @@ impl Binder<'_> {
     fn set_inputs(&self, relation: &mut Relation) {
         let catalog = self.context.catalog;
         relation.depends_on = self.reads.borrow().iter().copied().collect();
-        if catalog.codec >= eddyline_protocol::codec::ONLINE_CHANGES {
-            relation.inputs = self
-                .dependencies
-                .0
-                .iter()
-                .filter(|input| relation.depends_on.contains(&input.id))
-                .cloned()
-                .collect();
-            relation.inputs = catalog.inputs_of(relation).into_owned();
-        }
+
+        relation.inputs = self
+            .dependencies
+            .0
+            .iter()
+            .filter(|input| relation.depends_on.contains(&input.id))
+            .cloned()
+            .collect();
+        relation.inputs = catalog.inputs_of(relation).into_owned();
     }
 }
 
@@ -348,7 +347,7 @@ pub(super) fn finish_table(
     others.into_iter().chain(keys).try_for_each(|constraint| {
         constraints::add(binder, &mut relation, constraint, &mut steps)
     })?;
-    constraints::distribute(binder, &mut relation, &tree.distributed_by)?;
+    constraints::distribute(&mut relation, &tree.distributed_by)?;
     let graph = stream::table::plan_table(binder, &relation)?;
     relation.table = Some(stream::MAIN_TABLE);
     let create = Box::new(CreateRelation {

@@ -97,7 +97,7 @@ pub(super) fn declared(
             .map_err(|e| e.with_position(key.position))
     };
     let mut keys = tree.keys.iter().map(bind).collect::<Result<Vec<_>>>()?;
-    let method = index_methods::bind(catalog, table, tree, &mut keys)?;
+    let method = index_methods::bind(table, tree, &mut keys)?;
     let predicate = tree
         .predicate
         .as_ref()

@@ -6,9 +6,8 @@ use datafusion::logical_expr::Expr;
 use datafusion::scalar::ScalarValue;
 use eddyline_expr::functions::VECTOR_OF;
 use eddyline_expr::index_terms::has_terms;
-use eddyline_protocol::codec::{PROCEDURAL_FUNCTIONS, TEXT_SEARCH};
+use eddyline_protocol::Relation;
 use eddyline_protocol::constraint::{IndexKey, IndexMethod, KeyPart};
-use eddyline_protocol::{Catalog, Relation};
 use eddyline_types::vector::{DistanceMetric, VectorType, precision};
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
@@ -156,7 +155,6 @@ pub(super) fn is_inverted(table: &Relation, keys: &[IndexKey]) -> bool {
 }
 
 pub(super) fn bind(
-    catalog: &Catalog,
     table: &Relation,
     tree: &IndexTree,
     keys: &mut [IndexKey],
@@ -170,18 +168,14 @@ pub(super) fn bind(
         _ if keys.iter().any(|key| key.is_descending || key.are_nulls_first) => {
             return Err(lacks("ASC/DESC options"));
         }
-        _ if name == "gin" && catalog.codec >= TEXT_SEARCH && is_inverted(table, keys) => {
-            IndexMethod::Gin
-        }
+        _ if name == "gin" && is_inverted(table, keys) => IndexMethod::Gin,
         _ if name == "gin" => IndexMethod::Scan(name),
         [key] if name == "flat" => distance(&name, table, key, options.remove("distance_type"))
             .map(|_| IndexMethod::Scan(name))?,
         [key] => {
             refuse(&[(tree.predicate.is_some(), "a partial vector index")])
                 .map_err(|error| error.with_hint("Index a materialized view."))?;
-            if key.value.column().is_none() && catalog.codec < PROCEDURAL_FUNCTIONS {
-                return Err(lacks("expressions").with_hint("Upgrade all nodes first."));
-            }
+
             dimensions(table, key)?;
             if name == "ivfflat" {
                 take_number(&mut options, "lists", 1..=32_768, 0)?;

@@ -5,7 +5,6 @@ use crate::bind::Binder;
 use crate::bind::utility::feed::duration;
 use crate::parse::FunctionTree;
 use crate::statement::BoundStatement;
-use eddyline_protocol::codec::PROCEDURAL_FUNCTIONS;
 use eddyline_protocol::function::{
     FunctionDef, FunctionLanguage, FunctionReturns, FunctionVolatility, ProceduralDef,
 };
@@ -138,11 +137,6 @@ fn check_privileges(binder: &Binder<'_>, definition: &ProceduralDef) -> Result<(
 }
 
 pub(crate) fn bind_create(binder: &Binder<'_>, tree: &FunctionTree) -> Result<BoundStatement> {
-    if binder.context.catalog.codec < PROCEDURAL_FUNCTIONS {
-        return Err(Error::unsupported(
-            "functions in other languages are not supported until all nodes are upgraded",
-        ));
-    }
     let name = binder.qualified(&tree.name)?.name;
     let (arguments, returns) =
         functions::declared_signature(binder, &name, &tree.arguments, tree.returns.as_ref())?;

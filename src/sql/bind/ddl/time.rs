@@ -15,7 +15,7 @@ use datafusion::common::DFSchema;
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::pg_types;
 use eddyline_expr::time_frames::is_time;
-use eddyline_protocol::plan::{EVENT_TIME_CODEC, INGESTED_AT, WatermarkDef};
+use eddyline_protocol::plan::{INGESTED_AT, WatermarkDef};
 use eddyline_protocol::{ColumnDef, Relation, RelationKind};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, ObjectName};
@@ -140,8 +140,7 @@ fn watermark(
         idle_micros: Some(DEFAULT_IDLE_MICROS),
         advances_when_idle: false,
         max_ahead_micros: Some(DEFAULT_AHEAD_MICROS).filter(|_| !ty.is_integer()),
-        is_processing_time: binder.context.catalog.codec >= EVENT_TIME_CODEC
-            && is_processing_time(&relation.columns[column]),
+        is_processing_time: is_processing_time(&relation.columns[column]),
     };
     let options = tree.time_options.iter().filter(|(name, _)| *name != RETENTION);
     set_options(

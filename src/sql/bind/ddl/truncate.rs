@@ -4,7 +4,6 @@ use crate::bind::{Binder, dml};
 use crate::statement::{BoundStatement, DdlStatement, DdlStep, NEW_RELATION};
 use eddyline_protocol::Relation;
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::codec::ONLINE_CHANGES;
 use eddyline_protocol::sequence::Sequence;
 use eddyline_types::{Error, Result};
 use sqlparser::ast;
@@ -46,8 +45,7 @@ pub(crate) fn bind(binder: &Binder<'_>, truncate: &ast::Truncate) -> Result<Boun
     let mut steps: Vec<DdlStep> = tables.iter().map(|table| DdlStep::Lock(table.id)).collect();
     for table in &tables {
         // A connector's offsets and a sink's position belong to the table.
-        let is_replaceable = catalog.codec >= ONLINE_CHANGES
-            && table.spec.is_none()
+        let is_replaceable = table.spec.is_none()
             && catalog.dependents(table.id).all(|sink| sink.target_table() != Some(table.id));
         let empty = Relation {
             id: NEW_RELATION,

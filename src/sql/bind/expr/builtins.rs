@@ -267,11 +267,8 @@ impl QueryBinder<'_> {
         if let Some(to) = clock
             .filter(|_| args.len() <= 1 && args.iter().all(|digits| digits.integer().is_some()))
         {
-            // A view has no transaction, and a node of an earlier release could not evaluate a
-            // stored call.
-            let has_both = !self.binder.for_view
-                && self.binder.context.catalog.codec
-                    >= eddyline_protocol::codec::INCREMENTAL_COMMITS;
+            // A view has no transaction.
+            let has_both = !self.binder.for_view;
             let function = if has_both && matches!(name, "statement_timestamp" | "clock_timestamp")
             {
                 STATEMENT_TIME

@@ -224,10 +224,7 @@ impl QueryBinder<'_> {
             TypeDetail::Char(length) => {
                 self.call("rpad", vec![value, TypedExpr::literal(length as i32)])
             }
-            TypeDetail::Scalar(SqlType::Char(Some(length)))
-                if value.element_type().is_some()
-                    && self.binder.context.catalog.codec >= eddyline_protocol::codec::DOMAINS =>
-            {
+            TypeDetail::Scalar(SqlType::Char(Some(length))) if value.element_type().is_some() => {
                 self.call("eddy_padded", vec![value, TypedExpr::literal(length as i32)])
             }
             _ if is_composite(&value.ty)
@@ -318,9 +315,7 @@ impl QueryBinder<'_> {
         let value = if is_text { self.convert(value, &DataType::Utf8)? } else { value };
         let value = self.cast_to_storage(TypedExpr { domain: None, ..value }, to)?;
         let is_lost = |written: &SqlType| {
-            (self.binder.context.catalog.codec >= eddyline_protocol::codec::DOMAINS
-                || !matches!(written.element(), SqlType::QualifiedInterval(..)))
-                && matches!(value.flavor, TypeDetail::Plain)
+            matches!(value.flavor, TypeDetail::Plain)
                 && written.storage().is_ok_and(|stored| {
                     SqlType::of(&stored) != *written || leaf(&stored).is_decimal()
                 })
@@ -457,9 +452,7 @@ impl QueryBinder<'_> {
         mut value: TypedExpr,
         column: &ColumnDef,
     ) -> Result<TypedExpr> {
-        if value.element_type().is_none()
-            || self.binder.context.catalog.codec < eddyline_protocol::codec::FUNCTION_REVISIONS
-        {
+        if value.element_type().is_none() {
             return Ok(value);
         }
         if let Some(fields) = column.interval_fields().filter(|fields| !fields.name().is_empty()) {

@@ -10,7 +10,6 @@ use arrow::datatypes::{DataType, Float64Type};
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::{Expr, cast, lit};
 use eddyline_expr::statistics::VarianceKind;
-use eddyline_protocol::codec::PACKED;
 use eddyline_types::Result;
 
 /// The elements of a constant array, if it has some and all are between 0 and 1.
@@ -35,10 +34,7 @@ fn ratio(dividend: Expr, divisor: Expr) -> Expr {
 impl QueryBinder<'_> {
     /// Whether a call belongs to a view, and can be kept up to date from changes alone.
     pub(super) fn is_maintained(&self, input: &AggregateInput) -> bool {
-        self.binder.for_view
-            && self.binder.context.catalog.codec >= PACKED
-            && input.window.is_none()
-            && !input.distinct
+        self.binder.for_view && input.window.is_none() && !input.distinct
     }
 
     /// `first_value` or `last_value` with ORDER BY: the least or greatest of bytes that begin with

@@ -271,9 +271,7 @@ impl QueryBinder<'_> {
                     self.expr(expr).and_then(|value| self.typed(value))?,
                     super::types::arrow_type(to)?,
                 );
-                if [&value.ty, &to].into_iter().any(|ty| {
-                    is_extended(ty) || ty.is_decimal() && self.binder.has_extended_types()
-                }) {
+                if [&value.ty, &to].into_iter().any(|ty| is_extended(ty) || ty.is_decimal()) {
                     return Ok(TypedExpr::new(
                         casts::or_null(value.expr, &to).map_err(from_datafusion)?,
                         to,

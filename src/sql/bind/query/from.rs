@@ -308,7 +308,7 @@ impl QueryBinder<'_> {
         };
         let plan = plans::filter(
             read.plan,
-            generated::required_generated(catalog, source)
+            generated::required_generated(source)
                 .into_iter()
                 .filter_map(is_present)
                 .reduce(Expr::and),

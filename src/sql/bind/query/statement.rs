@@ -66,12 +66,10 @@ impl Binder<'_> {
         parameters: Vec<DataType>,
     ) -> Result<PlannedQuery> {
         let names = rows.columns.iter().map(|column| column.name.clone()).collect();
-        let mut types = Vec::from_iter(
+        let types = Vec::from_iter(
             rows.columns.iter().map(|column| column.value().definition(&column.name)),
         );
-        if self.for_view && !self.keeps_scalar_types() {
-            types.iter_mut().for_each(|column| column.scalar_type = None);
-        }
+
         let nested = rows.into_plan()?;
         let plan = self.decorrelated(nested.clone())?;
         if self.for_view {

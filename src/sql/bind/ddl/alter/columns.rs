@@ -67,9 +67,7 @@ impl AlterTableBinder<'_, '_> {
         }
         let position = self.new.columns.len();
         self.fills |= fills;
-        if fills
-            && self.binder.context.catalog.codec >= eddyline_protocol::codec::INCREMENTAL_COMMITS
-        {
+        if fills {
             column.missing_value = Some(column.effective_default().unwrap_or_default().to_owned());
         }
         if column.required && !is_computed {
@@ -82,9 +80,7 @@ impl AlterTableBinder<'_, '_> {
     /// A new column's default, if all rows get the same value. Otherwise the rows are written,
     /// which also reports any error.
     fn constant_default(&self, column: &ColumnDef, tree: &ColumnTree) -> Option<ArrayRef> {
-        let mut text = column.default.clone().filter(|_| {
-            self.binder.context.catalog.codec >= eddyline_protocol::codec::ONLINE_CHANGES
-        })?;
+        let mut text = column.default.clone()?;
         if column.domain.is_some() {
             return None;
         }

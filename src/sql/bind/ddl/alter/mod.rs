@@ -251,7 +251,7 @@ impl AlterTableBinder<'_, '_> {
                 state.map_or(Ok(()), |are_enabled| self.enable_foreign_keys(are_enabled))
             }
             AlterAction::Distribute(columns) => {
-                super::constraints::distribute(self.binder, &mut self.new, columns)?;
+                super::constraints::distribute(&mut self.new, columns)?;
                 self.rewrite("SET DISTRIBUTED BY")
             }
             AlterAction::Defer { name, deferral } => self.defer(name, *deferral),
@@ -281,9 +281,8 @@ impl AlterTableBinder<'_, '_> {
     }
 
     fn rewrite(&mut self, what: &str) -> Result<()> {
-        if self.new.cdc_source().is_some() {
-            super::cdc::check_upgraded(self.binder)?;
-        } else if self.new.spec.is_some() || self.new.time != Default::default() {
+        let is_fed = self.new.spec.is_some() || self.new.time != Default::default();
+        if is_fed && self.new.cdc_source().is_none() {
             return Err(Error::unsupported(format!(
                 "{what} is not supported in a table with a connector, a watermark or a retention \
                  period"
@@ -340,7 +339,7 @@ impl AlterTableBinder<'_, '_> {
         let stored = |r: &Relation| {
             r.columns.iter().map(|c| (c.data_type.clone(), c.nullable)).collect::<Vec<_>>()
         };
-        let checked = |r| required_generated(self.binder.context.catalog, r);
+        let checked = required_generated;
         let is_same = stored(&self.new) == stored(self.old)
             && self.new.spec == self.old.spec
             && checked(&self.new) == checked(self.old);

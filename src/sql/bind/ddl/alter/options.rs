@@ -6,7 +6,6 @@ use crate::bind::ddl::time;
 use crate::statement::{BoundStatement, DdlStatement, DdlStep};
 use crate::stream::table::plan_table;
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::plan::EVENT_TIME_CODEC;
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::{Relation, RelationKind};
 use eddyline_types::{Error, Result, SqlState};
@@ -38,11 +37,7 @@ pub(crate) fn bind_options(
         ));
     }
     let is_table = kind == RelationKind::Table;
-    if !is_table && binder.context.catalog.codec < EVENT_TIME_CODEC {
-        return Err(Error::unsupported(
-            "the watermark options of a source cannot be changed until all nodes are upgraded",
-        ));
-    }
+
     let mut new = Relation::clone(&old);
     time::alter_options(binder, &mut new, &own)?;
     super::append_statement(binder, &mut new);
