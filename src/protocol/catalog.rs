@@ -20,6 +20,7 @@ use crate::privileges::{Acl, DefaultPrivilege, Privilege, PrivilegeObject};
 use crate::role::{AccessToken, RoleDef};
 use crate::sequence::Sequence;
 use crate::staging::StagingOwner;
+use crate::stored_expr::StoredExpr;
 use crate::subscription::Subscription;
 use crate::table::TableDesc;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
@@ -52,10 +53,9 @@ pub struct ColumnDef {
     pub nullable: bool,
     /// Not shown by `SELECT *`, DESCRIBE or `\d`: row ids and other internal keys.
     pub hidden: bool,
-    /// SQL text of the default, if any.
-    pub default: Option<String>,
-    /// SQL text of the generating expression, if any.
-    pub generated: Option<String>,
+    pub default: Option<StoredExpr>,
+    /// The expression of a generated column.
+    pub generated: Option<StoredExpr>,
     /// The limit of CHAR(n) or VARCHAR(n).
     #[serde(deserialize_with = "crate::codec::since::<3, _, _>")]
     pub length: Option<TextLength>,
@@ -486,8 +486,7 @@ pub struct Catalog {
     /// NOTIFY messages that frontends deliver to listening sessions.
     #[serde(deserialize_with = "crate::codec::since::<15, _, _>")]
     pub notifications: NotificationLog,
-    /// The codec version that all nodes read, which decides what new plans may contain. 0 before
-    /// version 16.
+    /// The codec version that all nodes read. 0 before version 16.
     #[serde(deserialize_with = "crate::codec::since::<16, _, _>")]
     pub codec: u8,
     /// The restores in this database's past, oldest first.
@@ -505,6 +504,11 @@ pub struct Catalog {
 }
 
 impl Catalog {
+    /// Whether nodes of the last release may be running. They cannot read what this one has added.
+    pub fn is_upgrading(&self) -> bool {
+        self.codec < crate::codec::VERSION
+    }
+
     /// Whether clients must authenticate, which is the case once any user has a password.
     pub fn requires_authentication(&self) -> bool {
         self.roles.values().any(|role| role.verifier.is_some())
@@ -515,26 +519,30 @@ impl Catalog {
         self.find_any(schema_name, name).filter(|r| self.is_visible(r.id))
     }
 
-    /// A visible relation by its name in a text, as `regclass` reads it: `orders`, `"Orders"`,
-    /// `sales.orders`.
-    pub fn named(&self, text: &str, search_path: &[String]) -> Option<&Arc<Relation>> {
-        let (mut parts, mut is_quoted) = (vec![String::new()], false);
+    /// The parts of a name as `regclass` reads it: `orders`, `"Orders"`, `sales.orders`.
+    pub fn name_parts(text: &str) -> Vec<String> {
+        let mut parts = Vec::new();
+        let mut part = String::new();
+        let mut is_quoted = false;
         let mut chars = text.trim().chars().peekable();
         while let Some(ch) = chars.next() {
+            let ends_part = chars.peek().is_some_and(|next| *next == '.' || next.is_whitespace());
             match ch {
-                '"' if is_quoted && chars.next_if_eq(&'"').is_some() => parts.last_mut()?.push('"'),
+                '"' if is_quoted && chars.next_if_eq(&'"').is_some() => part.push('"'),
                 '"' => is_quoted = !is_quoted,
-                '.' if !is_quoted => parts.push(String::new()),
-                _ if is_quoted => parts.last_mut()?.push(ch),
-                _ if ch.is_whitespace()
-                    && (parts.last()?.is_empty()
-                        || chars
-                            .peek()
-                            .is_some_and(|next| *next == '.' || next.is_whitespace())) => {}
-                _ => parts.last_mut()?.extend(ch.to_lowercase()),
+                _ if is_quoted => part.push(ch),
+                '.' => parts.push(std::mem::take(&mut part)),
+                _ if ch.is_whitespace() && (part.is_empty() || ends_part) => {}
+                _ => part.extend(ch.to_lowercase()),
             }
         }
-        match parts.as_slice() {
+        parts.push(part);
+        parts
+    }
+
+    /// A visible relation by such a name.
+    pub fn named(&self, text: &str, search_path: &[String]) -> Option<&Arc<Relation>> {
+        match Self::name_parts(text).as_slice() {
             [name] => search_path
                 .iter()
                 .find_map(|schema| self.find(schema, name))

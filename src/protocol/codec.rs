@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::cell::Cell;
 
 /// The version of this release. All from 1 on are read.
-pub const VERSION: u8 = 26;
+pub const VERSION: u8 = 27;
 /// The version of release 027af10: the oldest that is written, and that a node of the same cluster
 /// may have.
 pub const LAST_RELEASE: u8 = 26;

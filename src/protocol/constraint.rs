@@ -4,6 +4,7 @@ use crate::catalog::RelationKey;
 use crate::catalog::{Catalog, IndexDef, Relation, RelationKind};
 use crate::codec::since;
 use crate::plan::Expr;
+use crate::stored_expr::StoredExpr;
 use eddyline_types::ObjectId;
 use eddyline_types::vector::DistanceMetric;
 use serde::{Deserialize, Serialize};
@@ -44,7 +45,7 @@ pub enum OnDuplicate {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RowExpr {
     /// As SQL, with the current column names.
-    pub sql: String,
+    pub sql: StoredExpr,
     /// Over all stored columns, by position.
     pub expr: Expr,
     /// The columns that it reads.

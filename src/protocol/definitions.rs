@@ -38,7 +38,7 @@ impl KeyPart {
     pub fn sql(&self, table: &Relation) -> String {
         match self {
             KeyPart::Column(column) => table.column_list(&[*column]),
-            KeyPart::Expression(expr) => expr.sql.clone(),
+            KeyPart::Expression(expr) => expr.sql.to_string(),
         }
     }
 }

@@ -2,6 +2,7 @@
 //! domain's constraints.
 
 use crate::constraint::CheckConstraint;
+use crate::stored_expr::StoredExpr;
 use crate::{ColumnDef, Relation, RelationKind};
 use arrow::datatypes::DataType;
 use eddyline_types::sql_types::UserType;
@@ -16,8 +17,8 @@ pub struct DomainType {
     pub parent: Option<Arc<DomainType>>,
     /// How its values are stored.
     pub data_type: DataType,
-    /// As SQL; its own or its parent's.
-    pub default: Option<String>,
+    /// Its own or its parent's.
+    pub default: Option<StoredExpr>,
     /// NOT NULL.
     pub is_required: bool,
     /// Over one column, in the order of their names.

@@ -37,6 +37,7 @@ pub mod replacement;
 pub mod role;
 pub mod sequence;
 pub mod staging;
+pub mod stored_expr;
 pub mod subscription;
 pub mod table;
 pub mod timeline;
@@ -54,5 +55,6 @@ pub use plan::{
     Dispatch, Edge, EdgeFrom, Expr, Fragment, FragmentGraph, FragmentHead, OperatorKind,
     OperatorNode,
 };
+pub use stored_expr::StoredExpr;
 pub use table::{TableDesc, TableWrite};
 pub use version::{SstInfo, StoreVersion, VersionDelta};

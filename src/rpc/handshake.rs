@@ -17,7 +17,7 @@ pub const PROTOCOL_VERSION: u32 = 1;
 /// The oldest version that is understood: that of the release before this one.
 pub const OLDEST_VERSION: u32 = 1;
 /// The newest version of the payload codec that this program reads.
-pub const CODEC_VERSION: u8 = 26;
+pub const CODEC_VERSION: u8 = 27;
 /// The newest that the last release reads. A node that reads less is refused.
 pub const OLDEST_CODEC_VERSION: u8 = 26;
 /// What release b363a0d reads. Its handshake names no codec version.

@@ -364,6 +364,7 @@ impl<'a> BindEnvironment<'a> {
             user: self.session.user(),
             view_options: ParsedStatement::view_options,
             deparse: eddyline_sql::deparsed,
+            referenced: eddyline_sql::referenced,
             is_standard: self.session.variables.get("standard_catalog") == Some("on"),
         };
         let schemas = self

@@ -4,11 +4,19 @@
 use crate::ddl::replace;
 use crate::frontend::{ClientProtocol, DATABASE, Frontend, SessionOptions};
 use crate::run::recover;
+use eddyline_env::{clock, spawn};
 use eddyline_protocol::JobStatus;
+use eddyline_protocol::Relation;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_serving::CancelToken;
+use eddyline_sql::upgrade::with_references;
 use eddyline_sql::upgrade::{AWAITS_REBUILD, mark_processing_time, repaired_defaults};
 use eddyline_types::{ErrorKind, ObjectId, Result};
+use std::sync::Arc;
+use std::time::Duration;
+
+const UPGRADE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const RELATIONS_PER_COMMAND: usize = 100;
 
 impl Frontend {
     /// Repairs misread defaults and rebuilds migrated views. A view that cannot be rebuilt stays
@@ -32,7 +40,46 @@ impl Frontend {
                 tracing::error!(views = ?names, %error, "cannot rebuild views after the upgrade; they keep their old rows");
             }
         }
+        if self.catalog().is_upgrading() {
+            spawn::task("references of expressions", self.clone().record_references());
+        } else {
+            self.clone().record_references().await;
+        }
         Ok(())
+    }
+
+    /// Binds the expressions that an earlier release has stored, once no node of it is left. What
+    /// fails is tried again at the next start.
+    async fn record_references(self) {
+        while self.catalog().is_upgrading() {
+            clock::sleep(UPGRADE_POLL_INTERVAL).await;
+        }
+        let databases = Vec::from_iter(self.catalog().databases.keys().cloned());
+        for database in databases.iter().map(String::as_str).chain([DATABASE]) {
+            let catalog = self.catalog_of(database);
+            let changes = |old: &Arc<Relation>| {
+                let new = with_references(old, &catalog)?;
+                let relation = Box::new(Relation { query: None, ..Relation::clone(old) });
+                let schemas = [&old.schema_name; 2].map(String::clone);
+                let rewrite = CatalogChange::Relocate {
+                    schemas,
+                    moved: Some(Vec::new()),
+                    rewritten: vec![new],
+                };
+                Some([
+                    CatalogChange::Expect { relation, readers: None },
+                    rewrite.stored_for(database),
+                ])
+            };
+            let relations = catalog.relations.values().filter(|old| !old.is_temporary());
+            let all = Vec::from_iter(relations.filter_map(changes));
+            for batch in all.chunks(RELATIONS_PER_COMMAND) {
+                let change = CatalogChange::Batch(batch.concat());
+                if let Err(error) = self.coordinator().change_catalog(change).await {
+                    tracing::info!(%error, "the references of some expressions are not recorded yet");
+                }
+            }
+        }
     }
 
     async fn rebuild(&self, relations: Vec<ObjectId>) -> Result<()> {

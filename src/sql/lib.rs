@@ -26,6 +26,7 @@ pub use bind::ddl::redaction::{
     connection_of, mentions_models, redacted_catalog, redacted_definition, unbound_without_secrets,
     unparsed_without_secrets,
 };
+pub use bind::ddl::references::referenced;
 pub use bind::expr::deparse::deparsed;
 pub(crate) use bind::shown as bind_output_name;
 pub use bind::{bind, catalog_without, plan_index, without_secrets};

@@ -1,14 +1,20 @@
 //! Migrates catalog entries stored by earlier releases.
 
+use crate::bind::ddl::references;
+use crate::bind::parse_stored_expr;
 use crate::bind::{Binder, catalog_without};
 use crate::parse::{AlterAction, ColumnTree, ObjectTree, StatementTree, on_big_stack, parse};
 use crate::statement::{BindContext, BoundStatement, NoSystemTables};
+use crate::stream::table::standalone;
 use crate::stream::table::{is_processing_time, table_graph};
 use arrow::datatypes::{DataType, Field, Schema};
+use datafusion::common::DFSchema;
+use eddyline_protocol::ColumnDef;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::{
     Catalog, Expr, FragmentGraph, FragmentHead, JobStatus, OperatorKind, Relation, RelationKind,
 };
+use eddyline_types::SqlState;
 use eddyline_types::{Error, ObjectId, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,9 +43,9 @@ pub fn repaired_defaults(table: &Relation) -> Option<(Relation, Vec<String>)> {
             .default
             .as_mut()
             .or(column.generated.as_mut())
-            .filter(|text| misread.contains(*text))
+            .filter(|text| misread.contains(&text.text))
         {
-            text.truncate(text.len() - SUFFIX.len());
+            text.text.truncate(text.len() - SUFFIX.len());
             column.required = true;
             names.push(column.name.clone());
         }
@@ -68,6 +74,29 @@ pub fn mark_processing_time(old: &Relation) -> Result<Option<CatalogChange>> {
         graph,
         from: old.columns.clone(),
     }))
+}
+
+/// Releases up to 027af10 did not record what expressions refer to. Returns a relation of one
+/// database's catalog that does; `None` if nothing can be added.
+pub fn with_references(old: &Relation, catalog: &Catalog) -> Option<Relation> {
+    if old.expressions().iter().all(|(_, expr)| expr.references.is_some()) {
+        return None;
+    }
+    let table = old.index.as_ref().and_then(|index| catalog.relations.get(&index.table));
+    let schema = DFSchema::try_from(table.map_or(old, AsRef::as_ref).schema()).ok()?;
+    // A function that was dropped may come back, and must then be found. Sequence functions need a
+    // session.
+    let is_valid = |text: &str| {
+        let qualified = references::qualified(&text.into(), &old.schema_name, catalog, &[]);
+        let Ok(expr) = parse_stored_expr(&qualified) else { return false };
+        let is_missing = |error: Error| {
+            [SqlState::UNDEFINED_FUNCTION, SqlState::UNDEFINED_OBJECT].contains(&error.sqlstate())
+        };
+        let any = ColumnDef::new("value", DataType::Utf8);
+        references::calls(&expr, references::SEQUENCE_FUNCTIONS)
+            || !standalone(&expr, &schema, &any, catalog, false).is_err_and(is_missing)
+    };
+    on_big_stack(|| references::with_references(old, catalog, is_valid))
 }
 
 /// The columns in the CREATE TABLE and ALTER TABLE statements of a definition.

@@ -8,6 +8,7 @@ use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::ColumnarValue;
 use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::ScalarFunctionExpr;
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_plan::projection::ProjectionExec;
 use eddyline_expr::compiled::into_column;
@@ -26,6 +27,8 @@ pub(super) struct SplittingEvaluator {
     columns: usize,
     /// See [`memory::repeated_constant_bytes`].
     constant_bytes: usize,
+    /// The most rows of a part.
+    max_rows: usize,
     splitter: Arc<Mutex<BatchSplitter>>,
 }
 
@@ -46,6 +49,7 @@ impl SplittingEvaluator {
             exprs,
             columns,
             constant_bytes,
+            max_rows: usize::MAX,
             splitter: Arc::new(Mutex::new(splitter)),
         }
     }
@@ -60,7 +64,7 @@ impl SplittingEvaluator {
         if available == 0 {
             return Ok(None);
         }
-        let evaluated = self.splitter.lock().next(available, |rows| {
+        let evaluated = self.splitter.lock().next(available.min(self.max_rows), |rows| {
             memory::reserve(self.constant_bytes.saturating_mul(rows))?;
             let part = if rows == available { batch.clone() } else { batch.slice(0, rows) };
             let evaluate = |(at, expr): (usize, &Arc<dyn PhysicalExpr>)| {
@@ -93,8 +97,23 @@ pub(super) fn batch_of(
     )?)
 }
 
+/// Whether an expression reads the number that a sequence gave last.
+fn reads_sequence(expr: &dyn PhysicalExpr) -> bool {
+    let call = expr.downcast_ref::<ScalarFunctionExpr>();
+    call.is_some_and(|call| matches!(call.name(), "currval" | "lastval"))
+        || expr.children().into_iter().any(|child| reads_sequence(child.as_ref()))
+}
+
+fn has_sequence_reader(plan: &Plan) -> bool {
+    let outputs =
+        plan.downcast_ref::<ProjectionExec>().map_or(&[][..], |projection| projection.expr());
+    outputs.iter().any(|output| reads_sequence(output.expr.as_ref()))
+        || plan.children().into_iter().any(has_sequence_reader)
+}
+
 /// Replaces the projections that compute something.
 pub(super) fn split_all(plan: Plan) -> Result<Plan> {
+    let has_reader = has_sequence_reader(&plan);
     let replaced = plan.map_up(|node| {
         let computes = |projection: &&ProjectionExec| {
             projection.expr().iter().any(|output| output.expr.downcast_ref::<Column>().is_none())
@@ -104,8 +123,14 @@ pub(super) fn split_all(plan: Plan) -> Result<Plan> {
         };
         let exprs: Arc<[_]> = projection.expr().iter().map(|output| output.expr.clone()).collect();
         let schema = node.schema();
+        // A row must read the numbers that it has drawn before the next one draws any.
+        let is_row_by_row =
+            has_reader && exprs.iter().any(|expr| memory::has_side_effects(expr.as_ref()));
         let flat_map: FlatMap = Arc::new(move || {
-            let evaluator = SplittingEvaluator::new(exprs.clone(), exprs.len());
+            let mut evaluator = SplittingEvaluator::new(exprs.clone(), exprs.len());
+            if is_row_by_row {
+                evaluator.max_rows = 1;
+            }
             let schema = schema.clone();
             Box::new(move |mut batch| -> OutputBatches {
                 let evaluator = evaluator.clone();

@@ -182,7 +182,7 @@ fn column_rows(
                     ),
                 ),
                 ("is_generated", text(if column.generated.is_some() { "ALWAYS" } else { "NEVER" })),
-                ("generation_expression", printed(column.generated.clone())),
+                ("generation_expression", printed(column.generated.as_deref().map(str::to_owned))),
                 ("is_updatable", yes_no(relation.kind == RelationKind::Table)),
             ]);
             let sequence =

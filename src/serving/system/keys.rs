@@ -80,14 +80,14 @@ impl PgIndex<'_> {
             if let KeyPart::Expression(expr) = &mut key.value
                 && let Some(text) = deparse(&expr.sql, catalog, self.table, is_pretty)
             {
-                expr.sql = if expr.sql.starts_with('(') { format!("({text})") } else { text };
+                expr.sql.text = if expr.sql.starts_with('(') { format!("({text})") } else { text };
             }
         }
         if let Some(predicate) = &mut details.predicate
             && let Some(text) = deparse(&predicate.sql, catalog, self.table, false)
         {
             // The definition adds the outer parentheses.
-            predicate.sql = text
+            predicate.sql.text = text
                 .strip_prefix('(')
                 .and_then(|rest| rest.strip_suffix(')'))
                 .unwrap_or(&text)

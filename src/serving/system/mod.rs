@@ -55,6 +55,7 @@ use crate::pin::ClusterView;
 use datafusion::catalog::TableProvider;
 use datafusion::datasource::provider_as_source;
 use eddyline_expr::registry;
+use eddyline_protocol::StoredExpr;
 use eddyline_protocol::role::ROOT;
 use eddyline_protocol::visibility::HIDDEN;
 use eddyline_protocol::{Catalog, Relation};
@@ -73,9 +74,13 @@ pub(crate) struct SystemTableContext {
     pub deparse: definitions::Deparse,
     pub is_standard: bool,
     pub view_options: fn(&Relation) -> Vec<String>,
+    pub referenced: Referenced,
     pub view: Arc<dyn ClusterView>,
     pub system: Arc<dyn SystemState>,
 }
+
+/// Finds the objects that an expression of a relation names.
+pub type Referenced = for<'c> fn(&StoredExpr, &Relation, &'c Catalog) -> Vec<&'c Arc<Relation>>;
 
 /// The session that reads the system's tables.
 #[derive(Clone, Copy)]
@@ -88,6 +93,7 @@ pub struct CatalogReader<'a> {
     pub is_standard: bool,
     /// Finds a view's `reloptions` in its definition.
     pub view_options: fn(&Relation) -> Vec<String>,
+    pub referenced: Referenced,
 }
 
 impl SystemTableContext {
@@ -136,13 +142,15 @@ impl SystemSchemas {
             deparse: |_, _, _, _| None,
             is_standard: false,
             view_options: |_| Vec::new(),
+            referenced: |_, _, _| Vec::new(),
         };
         SystemSchemas { ctx }
     }
 
     /// The same schemas over a session's catalog.
     pub fn seen_through(&self, view: Arc<dyn ClusterView>, reader: CatalogReader<'_>) -> Self {
-        let CatalogReader { database, user, is_standard, deparse, view_options } = reader;
+        let CatalogReader { database, user, is_standard, deparse, view_options, referenced } =
+            reader;
         let ctx = SystemTableContext {
             view,
             database: database.into(),
@@ -150,6 +158,7 @@ impl SystemSchemas {
             deparse,
             is_standard,
             view_options,
+            referenced,
             ..self.ctx.clone()
         };
         SystemSchemas { ctx }

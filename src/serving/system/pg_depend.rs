@@ -1,13 +1,15 @@
 //! `pg_depend`, and the extensions and view rules that it refers to.
 
+use super::Referenced;
 use super::postgres::{
-    OWNER_OID, default_of, default_oid, namespace_oid, namespaces, oid, shown, system_relations,
-    visible,
+    OWNER_OID, default_oid, namespace_oid, namespaces, oid, shown, system_relations, visible,
 };
 use super::table::{SystemRows, flag, int, text};
 use datafusion::scalar::ScalarValue;
+use eddyline_protocol::stored_expr::ExprSite;
 use eddyline_protocol::{Catalog, Relation, RelationKind};
 use eddyline_types::Result;
+use std::collections::BTreeSet;
 
 /// The OID of `pg_class`.
 const CLASS: i32 = 1259;
@@ -91,30 +93,15 @@ pub(super) fn rules(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     Ok(())
 }
 
-/// Whether a default, generated column or check of a table names a function. One that reads the
-/// table is left out, to avoid a cycle.
-fn is_called_by(function: &Relation, table: &Relation) -> bool {
-    let Some(definition) =
-        function.function.as_ref().filter(|_| !function.depends_on.contains(&table.id))
-    else {
-        return false;
-    };
-    let mut expressions = table
-        .columns
-        .iter()
-        .filter_map(default_of)
-        .chain(table.rules.checks.iter().map(|check| check.condition.sql.clone()));
-    expressions.any(|sql| {
-        sql.split(|c: char| !c.is_alphanumeric() && c != '_')
-            .any(|word| word.eq_ignore_ascii_case(&definition.name))
-    })
-}
-
 /// `pg_depend`, from which `pg_dump` takes the order of its statements.
-pub(super) fn dependencies(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
+pub(super) fn dependencies(
+    catalog: &Catalog,
+    referenced: Referenced,
+    rows: &mut SystemRows,
+) -> Result<()> {
     let schemas = namespaces(catalog);
     extension_members(&schemas, rows)?;
-    definition_dependencies(catalog, rows)?;
+    definition_dependencies(catalog, referenced, rows)?;
     for relation in visible(catalog) {
         if let Some((table, column)) = relation.sequence.as_ref().and_then(|s| s.owner.as_ref())
             && let Some(table) = catalog.relations.get(table)
@@ -182,7 +169,11 @@ fn extension_members(schemas: &[(i32, String)], rows: &mut SystemRows) -> Result
 }
 
 /// The types, functions and sequences that definitions and defaults name.
-fn definition_dependencies(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
+fn definition_dependencies(
+    catalog: &Catalog,
+    referenced: Referenced,
+    rows: &mut SystemRows,
+) -> Result<()> {
     let mut needs = |class: ScalarValue, object: i32, on: &Relation| {
         rows.push(&[
             ("classid", class),
@@ -192,8 +183,7 @@ fn definition_dependencies(catalog: &Catalog, rows: &mut SystemRows) -> Result<(
             ("deptype", text("n")),
         ])
     };
-    let functions: Vec<_> =
-        catalog.relations.values().filter(|relation| relation.function.is_some()).collect();
+
     for relation in catalog.relations.values() {
         let is_own = matches!(relation.kind, RelationKind::Function | RelationKind::Type);
         let types = relation.columns.iter().flat_map(|column| column.user_types());
@@ -207,16 +197,22 @@ fn definition_dependencies(catalog: &Catalog, rows: &mut SystemRows) -> Result<(
         {
             needs(class_of(relation), oid(relation), on)?;
         }
-        for function in functions.iter().filter(|function| is_called_by(function, relation)) {
-            needs(int(CLASS), oid(relation), function)?;
-        }
-        for (number, (_, column)) in shown(relation).enumerate() {
-            let default = default_of(column);
-            let names = default.iter().flat_map(|default| default.split("nextval('").skip(1));
-            for sequence in names.filter_map(|rest| {
-                catalog.named(rest.split('\'').next()?, std::slice::from_ref(&relation.schema_name))
-            }) {
-                needs(int(DEFAULT), default_oid(relation, number), sequence)?;
+        let mut named = BTreeSet::new();
+        for (site, expr) in relation.expressions().into_iter().filter(|_| !is_own) {
+            let number = |at: usize| shown(relation).position(|(position, _)| position == at);
+            let default = match site {
+                ExprSite::Default(at) if relation.columns[at].identity.is_some() => continue,
+                ExprSite::Default(at) => number(at).map(|number| default_oid(relation, number)),
+                _ => None,
+            };
+            for on in referenced(expr, relation, catalog) {
+                match default.filter(|_| on.sequence.is_some()) {
+                    Some(default) => needs(int(DEFAULT), default, on)?,
+                    // An object that reads the table would make a cycle.
+                    None if on.id == relation.id || on.depends_on.contains(&relation.id) => {}
+                    None if named.insert(on.id) => needs(int(CLASS), oid(relation), on)?,
+                    None => {}
+                }
             }
         }
     }

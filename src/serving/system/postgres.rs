@@ -242,7 +242,9 @@ pub(crate) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn Tabl
         "pg_stat_statements" => for_reader(Box::new(super::statements::rows)),
         "pg_enum" => from_catalog(types::labels),
         "pg_rewrite" => from_catalog(pg_depend::rules),
-        "pg_depend" => from_catalog(pg_depend::dependencies),
+        "pg_depend" => for_reader(Box::new(|ctx, rows| {
+            pg_depend::dependencies(&ctx.view.catalog(), ctx.referenced, rows)
+        })),
         "pg_description" => from_catalog(pg_description::descriptions),
         "pg_sequence" => from_catalog(pg_sequence::sequences),
         "pg_sequences" => for_reader(Box::new(pg_sequence::sequence_rows)),
@@ -511,7 +513,7 @@ fn namespace_rows(ctx: &SystemTableContext, rows: &mut SystemRows) -> Result<()>
 
 /// What is shown as a column's default: that of an identity column is said otherwise.
 pub fn default_of(column: &ColumnDef) -> Option<String> {
-    super::defaults::printed(column).or_else(|| column.generated.clone())
+    super::defaults::printed(column).or_else(|| column.generated.as_deref().map(str::to_owned))
 }
 
 fn identity_letter(column: &ColumnDef) -> &'static str {

@@ -200,7 +200,7 @@ impl KeySpec {
     pub fn describe(&self, table: &Relation, values: &EncodedKeyValues, row: usize) -> String {
         let name = |part: &usize| match &self.parts[*part] {
             KeyPart::Column(column) => table.columns[*column].name.as_str(),
-            KeyPart::Expression(expr) => expr.sql.as_str(),
+            KeyPart::Expression(expr) => &expr.sql,
         };
         format!(
             "({})=({})",

@@ -136,6 +136,7 @@ pub(crate) async fn run(
     run.resends_upserts = ddl.resends_upserts;
     run.alter_connector = ddl.alter_connector.as_ref();
     run.notices.extend(ddl.notices.iter().map(Notice::notice));
+    run.notices.extend(ddl.warnings.iter().map(|warning| Notice::warning("01000", warning)));
     let done = run.steps(&ddl.steps).await;
     let DdlRun { session, cdc_relations, loaded, mut notices, .. } = run;
     let may_exist = ddl

@@ -21,6 +21,7 @@ pub struct DdlStatement {
     pub steps: Vec<DdlStep>,
     /// For the client: what was skipped, what cascades.
     pub notices: Vec<String>,
+    pub warnings: Vec<String>,
     /// IF EXISTS or IF NOT EXISTS applies to an object that only meta resolves.
     pub is_lenient: bool,
     /// An upsert sink that keeps its keys may send all rows again. It must first deliver what it
@@ -172,6 +173,7 @@ impl DdlStatement {
             tag: tag.into(),
             steps,
             notices: Vec::new(),
+            warnings: Vec::new(),
             is_lenient: false,
             resends_upserts: false,
             parameters: Vec::new(),

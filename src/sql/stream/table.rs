@@ -5,6 +5,7 @@ use super::lower::project_plan;
 use super::plan::{RowDistribution, StreamOp, StreamPlan, column_expr};
 use super::time::inputs::retention;
 use super::{MAIN_TABLE, generated, keys, lower};
+use crate::bind::ddl::references;
 use crate::bind::{Binder, parse_stored_expr};
 use crate::encode::encode_expr;
 use crate::statement::{NEW_RELATION, NoSystemTables, ROW_ID};
@@ -161,19 +162,22 @@ pub fn column_default(
     schema: &str,
     column: &ColumnDef,
 ) -> Result<eddyline_protocol::Expr> {
-    let text = column.effective_default().unwrap_or("NULL");
-    if text.contains("nextval") {
+    let default = column.default.as_ref().or_else(|| column.own_domain()?.default.as_ref());
+    let text = default.map_or_else(
+        || "NULL".to_owned(),
+        |expr| references::qualified(expr, schema, catalog, &[]),
+    );
+    let parsed = parse_stored_expr(&text)?;
+    if references::calls(&parsed, &["nextval"]) {
         return Err(Error::unsupported(
             "the record has no value, and a DEFAULT from a sequence cannot fill in single values",
         )
         .with_hint("Give the column a value in every record."));
     }
-    let text = if schema == DEFAULT_SCHEMA {
-        text
-    } else {
-        &crate::bind::ddl::qualify::qualified_in(text, catalog, schema)
-    };
-    encode_expr(&stored_expr(text, &DFSchema::empty(), column, catalog, false)?, &DFSchema::empty())
+    encode_expr(
+        &standalone(&parsed, &DFSchema::empty(), column, catalog, false)?,
+        &DFSchema::empty(),
+    )
 }
 
 /// The value that ADD COLUMN gave to existing rows, as an array of one; `None` if it cannot be

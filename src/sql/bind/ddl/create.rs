@@ -306,10 +306,10 @@ pub(super) fn finish_table(
     tree: &CreateTree,
     mut relation: Relation,
 ) -> Result<BoundStatement> {
-    binder.pin_column_expressions(&mut relation);
+    binder.bind_column_expressions(&mut relation);
     let sequences = sequences::of_columns(binder, tree, &mut relation)?;
     relation.append_only = tree.append_only;
-    sequences::check_defaults(binder, &relation.columns)?;
+
     relation.key = constraints::positions(&relation, &tree.primary_key, "primary key")?;
     relation.key.iter().for_each(|column| relation.columns[*column].nullable = false);
     relation.rules.key_name = tree.key_name.clone().filter(|name| *name != relation.key_name());
@@ -621,7 +621,7 @@ pub(crate) fn column(binder: &Binder<'_>, tree: &ColumnTree) -> Result<ColumnDef
 
         column.default = Some(dml::default_text(binder, default, &column)?);
     }
-    column.generated = tree.generated.as_ref().map(ToString::to_string);
+    column.generated = tree.generated.as_ref().map(|expr| expr.to_string().into());
     Ok(column)
 }
 

@@ -63,7 +63,7 @@ pub(crate) fn bind_drop(
         }
     }
     for sequence in named.iter().filter(|r| r.sequence.is_some()) {
-        super::sequences::check_unused(binder, sequence, &[])?;
+        super::sequences::check_unused(binder.context.catalog, sequence)?;
     }
     for index in &named {
         let of = index.index.as_ref().filter(|of| of.details.constraint.is_some());
@@ -157,9 +157,9 @@ fn dropping(
         [one] => notices.push(format!("drop cascades to {} {}", one.kind.name(), one.name)),
         many => notices.push(format!("drop cascades to {} other objects", many.len())),
     }
-    notices.extend(super::function_callers::remaining_callers(binder.context.catalog, &order));
     Ok(DdlStatement {
         notices,
+        warnings: super::references::left_dangling(binder.context.catalog, &order),
         ..DdlStatement::new(
             format!("DROP {}", kind.name().to_uppercase()),
             drop_steps(binder, &order, cascade)?,

@@ -1,18 +1,17 @@
-//! What replacing or dropping a function does to constraints, generated columns and indexes. They
-//! record no dependency on it, so their text is searched for its calls.
+//! What replacing a function does to the constraints, generated columns and indexes that call it.
 
-use super::{deploy, qualify};
+use super::references;
 use crate::bind::{Binder, dml, stored_names};
-use crate::parse::fold;
 use crate::statement::{BindContext, DdlStatement, DdlStep};
+use eddyline_protocol::StoredExpr;
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::constraint::{CheckConstraint, KeyPart};
+use eddyline_protocol::constraint::CheckConstraint;
 use eddyline_protocol::domain_type::DomainType;
 use eddyline_protocol::function::FunctionDef;
 use eddyline_protocol::role::ROOT;
+use eddyline_protocol::stored_expr::ExprSite;
 use eddyline_protocol::{Catalog, ColumnDef, Relation, RelationKind};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
-use sqlparser::tokenizer::Token;
 use std::sync::Arc;
 
 /// The steps and notices that go before the replacement or creation of `old`. `reads` are the
@@ -25,13 +24,7 @@ pub(super) fn follow_replacement(
 ) -> Result<DdlStatement> {
     let before = binder.context.catalog;
     let is_procedural = |function: &FunctionDef| function.procedural.is_some();
-    let functions = |ids: &[ObjectId]| {
-        Vec::from_iter(
-            ids.iter()
-                .filter_map(|id| before.relations.get(id))
-                .filter_map(|of| Some((&*of.schema_name, of.function.as_ref()?))),
-        )
-    };
+    let function = |id: &ObjectId| before.relations.get(id)?.function.as_ref();
     let mut after = before.clone();
     after
         .relations
@@ -47,10 +40,8 @@ pub(super) fn follow_replacement(
         binder,
         replaced: old,
         after,
-        changed: [functions(&dependents), vec![(&*old.schema_name, new)]].concat(),
-        domains: domains.clone(),
-        is_inlined: !is_procedural(new)
-            && !functions(reads).iter().any(|(_, function)| is_procedural(function)),
+        changed: dependents.clone(),
+        is_inlined: !is_procedural(new) && !reads.iter().filter_map(function).any(is_procedural),
         notices: Vec::new(),
     };
     // A cast has the constraints of its domain.
@@ -78,119 +69,27 @@ struct FunctionCallers<'a> {
     replaced: &'a Relation,
     /// With the new definition.
     after: Catalog,
-    /// The replaced function and those that call it, with their schemas.
-    changed: Vec<(&'a str, &'a FunctionDef)>,
-    /// The domains that call them, and the composite types with such fields.
-    domains: Vec<&'a Arc<Relation>>,
+    /// The replaced function, and the functions and types that depend on it.
+    changed: Vec<ObjectId>,
     /// The new definition is SQL throughout.
     is_inlined: bool,
     notices: Vec<String>,
-}
-
-/// The number of arguments of a call, given the tokens after its opening parenthesis.
-fn argument_count<'t>(tokens: impl Iterator<Item = &'t Token>) -> usize {
-    let mut depth = 0;
-    let mut count = 0;
-    for token in tokens {
-        match token {
-            Token::RParen | Token::RBracket if depth == 0 => break,
-            Token::RParen | Token::RBracket => depth -= 1,
-            Token::LParen | Token::LBracket => depth += 1,
-            Token::Comma if depth == 0 => count += 1,
-            _ => {}
-        }
-        count = count.max(1);
-    }
-    count
-}
-
-/// Whether an expression of a relation calls one of some functions, which come with their schemas,
-/// or casts to one of some domains.
-fn uses(
-    text: &str,
-    of: &Relation,
-    catalog: &Catalog,
-    functions: &[(&str, &FunctionDef)],
-    domains: &[&Arc<Relation>],
-) -> bool {
-    let tokens = deploy::tokens(&qualify::qualified(text, catalog, Some(of), &[]));
-    let is_named = |token: &Token, name: &str| matches!(token, Token::Word(word) if fold(&word.value, word.quote_style.is_some()) == name);
-    (0..tokens.len()).any(|at| {
-        let [(schema, _), (Token::Period, _), (name, _), rest @ ..] = &tokens[at..] else {
-            return false;
-        };
-        let [(Token::LParen, _), rest @ ..] = rest else {
-            return domains.iter().any(|domain| {
-                is_named(schema, &domain.schema_name) && is_named(name, &domain.name)
-            });
-        };
-        let count = argument_count(rest.iter().map(|(token, _)| token));
-        functions.iter().any(|(own, function)| {
-            is_named(schema, own) && is_named(name, &function.name) && function.takes(count)
-        })
-    })
-}
-
-/// A test that is far cheaper than [`uses`].
-fn may_name(text: &str, name: &str) -> bool {
-    text.to_lowercase().contains(&name.to_lowercase().replace('"', "\"\""))
-}
-
-fn index_expressions(of: &Relation) -> impl Iterator<Item = &String> {
-    of.index.iter().flat_map(|index| {
-        let keys = index.details.keys.iter().filter_map(|key| {
-            if let KeyPart::Expression(expr) = &key.value { Some(expr) } else { None }
-        });
-        keys.chain(&index.details.predicate).map(|expr| &expr.sql)
-    })
-}
-
-/// A notice for each relation that stays although it calls a dropped function. PostgreSQL refuses
-/// such a DROP, but our releases did not.
-pub(super) fn remaining_callers(catalog: &Catalog, dropped: &[Arc<Relation>]) -> Vec<String> {
-    let functions = Vec::from_iter(
-        dropped.iter().filter_map(|of| Some((&*of.schema_name, of.function.as_ref()?))),
-    );
-    if functions.is_empty() {
-        return Vec::new();
-    }
-    let calls = |of: &Relation| {
-        let columns =
-            of.columns.iter().flat_map(|column| column.generated.iter().chain(&column.default));
-        let checks = of.rules.checks.iter().map(|check| &check.condition.sql);
-        columns
-            .chain(checks)
-            .chain(index_expressions(of))
-            .any(|text| uses(text, of, catalog, &functions, &[]))
-    };
-    let callers = catalog
-        .relations
-        .values()
-        .filter(|of| calls(of) && dropped.iter().all(|other| other.id != of.id));
-    let consequence = "writes or a restore of its dump will fail until that exists again";
-    callers
-        .map(|of| {
-            format!("{} \"{}\" calls a dropped function: {consequence}", of.kind.name(), of.name)
-        })
-        .collect()
 }
 
 impl FunctionCallers<'_> {
     /// Whether an expression calls a changed function. Fails if it no longer could.
     fn is_affected(
         &self,
-        text: &str,
+        expr: &StoredExpr,
         of: &Relation,
         what: std::fmt::Arguments<'_>,
     ) -> Result<bool> {
-        if self.domains.is_empty()
-            && !self.changed.iter().any(|(_, function)| may_name(text, &function.name))
-        {
-            return Ok(false);
-        }
+        let named = references::referenced(expr, of, &self.after);
         // A new function must not capture the calls of another.
-        let text = &qualify::qualified(text, self.binder.context.catalog, Some(of), &[]);
-        let is_affected = uses(text, of, &self.after, &self.changed, &self.domains);
+        let earlier = references::referenced(expr, of, self.binder.context.catalog);
+        let is_captured = earlier.iter().any(|old| named.iter().all(|now| now.id != old.id));
+        let is_affected =
+            !is_captured && named.iter().any(|object| self.changed.contains(&object.id));
         if is_affected && !self.is_inlined {
             let message = format!(
                 "cannot replace function {} because other objects depend on it",
@@ -225,8 +124,9 @@ impl FunctionCallers<'_> {
             }
             self.follow_type(column, was)?;
         }
-        for text in index_expressions(was) {
-            if self.is_affected(text, was, format_args!("Index {}", was.name))? {
+        for (_, expr) in was.expressions().into_iter().filter(|(site, _)| *site == ExprSite::Index)
+        {
+            if self.is_affected(expr, was, format_args!("Index {}", was.name))? {
                 self.notices.push(format!(
                     "index \"{}\" keeps the previous definition until it is created again",
                     was.name

@@ -450,9 +450,7 @@ impl Binder<'_> {
         let is_builtin = self.scalar_function(name).is_some()
             || registry::aggregate(name).is_some()
             || registry::window(name).is_some();
-        let yields = eddyline_expr::functions::extensions::has_function(name)
-            || eddyline_expr::functions::is_text_search_function(name);
-        if qualified.schema.is_none() && is_builtin && !yields {
+        if qualified.schema.is_none() && is_builtin && !yields_to_users(name) {
             return Ok(None);
         }
         self.check_privilege(
@@ -463,6 +461,17 @@ impl Binder<'_> {
         self.reads.borrow_mut().insert(relation.id);
         Ok(Some(self.resolvable(function, &relation.schema_name)))
     }
+}
+
+/// Whether a user's function of this name comes before the built-in one.
+fn yields_to_users(name: &str) -> bool {
+    eddyline_expr::functions::extensions::has_function(name)
+        || eddyline_expr::functions::is_text_search_function(name)
+}
+
+/// Whether a name without a schema means a built-in function on every search path.
+pub(super) fn is_reserved(name: &str) -> bool {
+    registry::callable(name).is_some() && !yields_to_users(name)
 }
 
 /// The body of a function as a query.

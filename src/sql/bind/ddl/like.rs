@@ -1,5 +1,6 @@
 //! `CREATE TABLE .. (LIKE other)`: the columns of the other table are declared in its place.
 
+use super::references;
 use super::{create, index};
 use crate::bind::Binder;
 use crate::bind::dml::parse_expr;
@@ -9,6 +10,7 @@ use crate::parse::{
 };
 use crate::statement::{BoundStatement, DdlStatement, DdlStep, NEW_RELATION};
 use arrow::datatypes::DataType;
+use eddyline_protocol::StoredExpr;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{ColumnDef, Relation, RelationKind};
@@ -135,8 +137,18 @@ fn copy_definition(
 ) -> Result<()> {
     let has = |what: &str| like.including.contains(&what);
     let named = |column: &ColumnDef| LocatedName { name: column.name.clone(), position: 0 };
-    let expr = |text: &Option<String>, is_wanted: bool| {
-        text.as_deref().filter(|_| is_wanted).map(parse_expr).transpose()
+    // The new table may be in another schema.
+    let path = binder.context.search_path;
+    let expr = |stored: &Option<StoredExpr>, is_wanted: bool| {
+        let Some(stored) = stored.as_ref().filter(|_| is_wanted) else { return Ok(None) };
+        let first = path.get(..1).unwrap_or_default();
+        parse_expr(&references::qualified(
+            stored,
+            &other.schema_name,
+            binder.context.catalog,
+            first,
+        ))
+        .map(Some)
     };
     let declare = |column: &ColumnDef| {
         Ok(ColumnTree {

@@ -19,6 +19,7 @@ pub(super) mod objects;
 mod procedural;
 pub(crate) mod qualify;
 pub(crate) mod redaction;
+pub(crate) mod references;
 mod relocate;
 pub(super) mod rename;
 pub(super) mod replace;

@@ -1,12 +1,14 @@
 //! Stored SQL for a reader with another search path: `pg_dump` has none, and needs every name with
 //! its schema.
 
+use super::references;
 use crate::bind::names::folded;
 use crate::bind::options::ViewOptions;
-use crate::bind::{Binder, DependencyNames, stored_names};
+use crate::bind::{DependencyNames, stored_names};
 use crate::parse::{StatementTree, fold, parse, walk};
 use eddyline_expr::functions::extensions;
 use eddyline_expr::registry;
+use eddyline_protocol::StoredExpr;
 use eddyline_protocol::catalog::DEFAULT_SCHEMA;
 use eddyline_protocol::{Catalog, Relation, RelationKind};
 use eddyline_types::identifier::quote_ident;
@@ -65,6 +67,12 @@ fn byte_of(text: &str, at: Location) -> usize {
 /// A query or an expression of a stored relation. Relations, functions, types and sequences get
 /// their schema unless `path` finds them.
 pub fn qualified(text: &str, catalog: &Catalog, of: Option<&Relation>, path: &[String]) -> String {
+    let is_own = |(_, expr): &(_, &StoredExpr)| expr.text == text;
+    if let Some(of) = of
+        && let Some((_, expr)) = of.expressions().into_iter().find(is_own)
+    {
+        return references::qualified(expr, &of.schema_name, catalog, path);
+    }
     let option = of.and_then(|of| ViewOptions::of(of).search_path);
     let written = stored_names::search_path(
         of.map_or(DEFAULT_SCHEMA, |of| &of.schema_name),
@@ -74,7 +82,7 @@ pub fn qualified(text: &str, catalog: &Catalog, of: Option<&Relation>, path: &[S
     qualified_as_written(text, catalog, &written, &dependencies, path)
 }
 
-/// An expression of a table in some schema, with all names qualified.
+/// The body of a function in some schema, with all names qualified.
 pub(crate) fn qualified_in(text: &str, catalog: &Catalog, schema: &str) -> String {
     qualified_as_written(
         text,
@@ -83,58 +91,6 @@ pub(crate) fn qualified_in(text: &str, catalog: &Catalog, schema: &str) -> Strin
         &DependencyNames::default(),
         &[],
     )
-}
-
-impl Binder<'_> {
-    /// Qualifies the names in a table's new expression if the session's search path gives them
-    /// another meaning than the table's, or if a later function in the table's schema could.
-    pub(crate) fn pinned(&self, text: &str, schema: &str) -> String {
-        let catalog = self.context.catalog;
-        if !text.contains('(')
-            || schema == DEFAULT_SCHEMA && self.context.search_path == [DEFAULT_SCHEMA]
-        {
-            return text.to_owned();
-        }
-        let meant = qualified_as_written(
-            text,
-            catalog,
-            self.context.search_path,
-            &DependencyNames::default(),
-            &[],
-        );
-        let folded = meant.to_lowercase();
-        let mut public = catalog
-            .relations
-            .values()
-            .filter(|of| of.schema_name == DEFAULT_SCHEMA && schema != DEFAULT_SCHEMA)
-            .filter_map(|of| of.function.as_ref());
-        let may_be_hidden = public.any(|function| {
-            folded.contains(&format!(
-                "{DEFAULT_SCHEMA}.{}(",
-                quote_ident(&function.name).to_lowercase()
-            ))
-        });
-        if may_be_hidden || meant != qualified_in(text, catalog, schema) {
-            meant
-        } else {
-            text.to_owned()
-        }
-    }
-
-    /// Pins the defaults and generated columns that the table in the catalog lacks.
-    pub(super) fn pin_column_expressions(&self, table: &mut Relation) {
-        let known =
-            self.context.catalog.relations.get(&table.id).map_or(&[][..], |old| &old.columns);
-        for (at, column) in table.columns.iter_mut().enumerate() {
-            let default = column
-                .default
-                .iter_mut()
-                .filter(|text| known.get(at).is_none_or(|old| old.default.as_ref() != Some(text)));
-            for text in default.chain(column.generated.iter_mut().filter(|_| at >= known.len())) {
-                *text = self.pinned(text, &table.schema_name);
-            }
-        }
-    }
 }
 
 fn qualified_as_written(

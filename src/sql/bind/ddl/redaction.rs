@@ -10,6 +10,7 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::{Expr, LogicalPlan, lit};
 use eddyline_expr::functions::{CHAT, EMBEDDING};
 use eddyline_expr::walk::{WalkPlan, WalkTree};
+use eddyline_protocol::StoredExpr;
 use eddyline_protocol::connector::options::{self, OptionType, REDACTED};
 use eddyline_protocol::{Catalog, Relation, RelationKind};
 use eddyline_types::json::{self, Json, JsonKind};
@@ -554,7 +555,8 @@ pub fn redacted_catalog(catalog: &Catalog) -> Catalog {
         let of_columns = relation
             .columns
             .iter_mut()
-            .flat_map(|column| column.default.iter_mut().chain(&mut column.generated));
+            .flat_map(|column| column.default.iter_mut().chain(&mut column.generated))
+            .map(|expr| &mut expr.text);
         for text in relation
             .query
             .iter_mut()
@@ -580,7 +582,7 @@ pub fn redacted_catalog(catalog: &Catalog) -> Catalog {
             || domains.flat_map(|domain| &domain.default).any(|text| mentions_models(text))
     };
     shown.relations.update_where(has_checks, |relation| {
-        let redact = |text: &mut String| *text = redacted_with(text, false).into_owned();
+        let redact = |expr: &mut StoredExpr| expr.text = redacted_with(expr, false).into_owned();
         relation.rules.checks.iter_mut().for_each(|check| redact(&mut check.condition.sql));
         for column in &mut relation.columns {
             let mut next = column.domain.as_mut();

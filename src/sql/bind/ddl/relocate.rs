@@ -2,22 +2,22 @@
 //! columns and constraints are rewritten.
 
 use super::current_names::{bytes_of, edited, idents};
-use super::{deploy, functions, qualify, rename, schemas, user_types};
+use super::references;
+use super::{functions, rename, schemas, user_types};
 use crate::bind::options::ViewOptions;
 use crate::bind::privileges::alter_tag;
 use crate::bind::query::refuse;
 use crate::bind::{Binder, DependencyNames, stored_names};
-use crate::parse::{fold, parse};
+use crate::parse::parse;
 use crate::statement::{BoundStatement, DdlStatement};
+use eddyline_protocol::StoredExpr;
 use eddyline_protocol::catalog::{CatalogChange, DEFAULT_SCHEMA, REQUESTS_SCHEMA};
-use eddyline_protocol::constraint::KeyPart;
 use eddyline_protocol::domain_type::DomainType;
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::{Catalog, ColumnDef, Relation, RelationKind};
 use eddyline_types::identifier::quote_ident;
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use sqlparser::ast::ObjectName;
-use sqlparser::tokenizer::Token;
 use std::sync::Arc;
 
 fn check_schema(binder: &Binder<'_>, name: &str) -> Result<()> {
@@ -176,53 +176,8 @@ impl Relocation<'_> {
 
     /// Makes an expression of a relation name the same functions, types and sequences after the
     /// move.
-    fn rewrite(&self, text: &mut String, of: &Relation) {
-        let full = qualify::qualified(text, self.before, Some(of), &[]);
-        let name = |token: &Token| {
-            if let Token::Word(word) = token {
-                fold(&word.value, word.quote_style.is_some())
-            } else {
-                String::new()
-            }
-        };
-        let edit = |tokens: &[(Token, std::ops::Range<usize>)]| match tokens {
-            [(schema, bytes), (Token::Period, _), (object, last)] => {
-                let is_named = |moved: &&Arc<Relation>| {
-                    moved.schema_name == name(schema)
-                        && *moved.function.as_ref().map_or(&moved.name, |of| &of.name)
-                            == name(object)
-                };
-                let now =
-                    self.after.relations.get(&self.moved.iter().copied().find(is_named)?.id)?;
-                Some(if now.function.is_some() {
-                    (bytes.clone(), quote_ident(self.new).into_owned())
-                } else {
-                    (bytes.start..last.end, now.qualified_name())
-                })
-            }
-            [(call, _), (Token::LParen, _), (Token::SingleQuotedString(sequence), bytes)]
-                if matches!(&*name(call), "nextval" | "currval") =>
-            {
-                let sequence =
-                    self.before.named(sequence, &[]).filter(|found| self.moved.contains(found))?;
-                Some((
-                    bytes.clone(),
-                    format!(
-                        "'{}'",
-                        self.after
-                            .relations
-                            .get(&sequence.id)?
-                            .qualified_name()
-                            .replace('\'', "''")
-                    ),
-                ))
-            }
-            _ => None,
-        };
-        let edits = Vec::from_iter(deploy::tokens(&full).windows(3).filter_map(edit));
-        if !edits.is_empty() || self.moved.iter().any(|moved| moved.id == of.id) {
-            *text = edited(&full, edits).unwrap_or(full);
-        }
+    fn rewrite(&self, expr: &mut StoredExpr, of: &Relation) {
+        *expr = references::following(expr, of, [self.before, &self.after]);
     }
 
     fn rename_type(&self, name: &mut String, id: ObjectId) {
@@ -234,25 +189,18 @@ impl Relocation<'_> {
     }
 
     fn rewrite_domain(&self, domain: &mut Arc<DomainType>, of: &Relation) {
-        let domain = Arc::make_mut(domain);
         let own = self.before.relations.get(&domain.of.id).map_or(of, AsRef::as_ref);
+        DomainType::expressions_mut(domain).for_each(|expr| self.rewrite(expr, own));
+        let domain = Arc::make_mut(domain);
         self.rename_type(&mut domain.of.name, own.id);
-        domain
-            .checks
-            .iter_mut()
-            .map(|check| &mut check.condition.sql)
-            .chain(&mut domain.default)
-            .for_each(|text| self.rewrite(text, own));
         domain.parent.iter_mut().for_each(|parent| self.rewrite_domain(parent, of));
     }
 
     fn rewrite_column(&self, column: &mut ColumnDef, of: &Relation) {
-        column
-            .default
-            .iter_mut()
-            .chain(&mut column.generated)
-            .chain(&mut column.missing_value)
-            .for_each(|text| self.rewrite(text, of));
+        if let Some(text) = &mut column.missing_value {
+            *text =
+                references::following(&text.as_str().into(), of, [self.before, &self.after]).text;
+        }
         column.domain.iter_mut().for_each(|domain| self.rewrite_domain(domain, of));
         if let Some(declared) = column.declared.as_mut().map(Arc::make_mut) {
             if !declared.name.is_empty() {
@@ -275,13 +223,7 @@ impl Relocation<'_> {
 
     fn rewritten(&self, was: &Relation, mut now: Relation) -> Result<Relation> {
         now.columns.iter_mut().for_each(|column| self.rewrite_column(column, was));
-        now.rules.checks.iter_mut().for_each(|check| self.rewrite(&mut check.condition.sql, was));
-        if let Some(details) = now.index.as_mut().map(|index| &mut index.details) {
-            let keys = details.keys.iter_mut().filter_map(|key| {
-                if let KeyPart::Expression(expr) = &mut key.value { Some(expr) } else { None }
-            });
-            keys.chain(&mut details.predicate).for_each(|expr| self.rewrite(&mut expr.sql, was));
-        }
+        now.expressions_mut().into_iter().for_each(|expr| self.rewrite(expr, was));
         if let Some((index, table)) = now
             .index
             .as_ref()

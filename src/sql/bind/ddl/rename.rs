@@ -1,14 +1,14 @@
 //! ALTER ... RENAME TO. Dependents refer to the relation by ID. Those without bound inputs get
 //! their stored SQL rewritten.
 
-use super::sequences;
+use super::references;
 use crate::bind::Binder;
 use crate::bind::names::quoted;
 use crate::parse::{AlterAction, AlterTree};
 use crate::parse::{ObjectTree, StatementTree, fold, parse, walk};
 use crate::statement::{BoundStatement, DdlStatement, DdlStep};
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::{Catalog, ColumnDef, Relation};
+use eddyline_protocol::{Catalog, Relation};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use sqlparser::ast::{self, Ident, ObjectName, TableFactor, Visitor};
 use std::ops::ControlFlow;
@@ -47,12 +47,8 @@ pub(crate) fn bind_rename(
         steps.push(DdlStep::Change(super::relocate::following_rename(binder, &relation, catalog)?));
         return Ok(DdlStatement::new("ALTER TYPE", steps).into());
     }
-    if relation.sequence.is_some()
-        && catalog.dependents(relation.id).any(|user| user.as_domain().is_some())
-    {
+    if !references::users(binder.context.catalog, std::slice::from_ref(&relation)).is_empty() {
         steps.push(DdlStep::Change(super::relocate::following_rename(binder, &relation, catalog)?));
-    } else if relation.sequence.is_some() {
-        steps.extend(following_sequence(binder, &relation, new));
     }
     Ok(DdlStatement::new(
         format!(
@@ -152,29 +148,6 @@ pub(super) fn renaming(catalog: &mut Catalog, id: ObjectId, new: &str) -> Result
         }
     }
     Ok(vec![DdlStep::Change(CatalogChange::Rename { relation: id, name: new.to_owned(), texts })])
-}
-
-/// Rewrites the column defaults that name a renamed sequence.
-fn following_sequence(binder: &Binder<'_>, sequence: &Relation, new: &str) -> Vec<DdlStep> {
-    let is_numbered = |column: &ColumnDef| {
-        sequences::of_default(binder, column).ok().flatten().is_some_and(|of| of.id == sequence.id)
-    };
-    let tables = binder
-        .context
-        .catalog
-        .relations
-        .values()
-        .filter(|table| table.columns.iter().any(is_numbered));
-    let follow = |old: &Arc<Relation>| {
-        let mut table = Relation::clone(old);
-        table
-            .columns
-            .iter_mut()
-            .filter(|c| is_numbered(c))
-            .for_each(|c| c.default = Some(sequences::next_of(&sequence.schema_name, new)));
-        super::constraints::redefined(old, table)
-    };
-    tables.map(follow).collect()
 }
 
 /// The relation that a statement of a stored definition is about.

@@ -116,8 +116,8 @@ pub(crate) fn bind_drop(
         .with_hint("Use DROP ... CASCADE to drop the dependent objects too."));
     }
     let dropped = dependents_first(binder, &inside);
-    notices.extend(super::function_callers::remaining_callers(binder.context.catalog, &dropped));
+    let warnings = super::references::left_dangling(binder.context.catalog, &dropped);
     let mut steps = drop_steps(binder, &dropped, cascade)?;
     steps.extend(schemas.into_iter().map(|name| DdlStep::Change(CatalogChange::DropSchema(name))));
-    Ok(DdlStatement { notices, ..DdlStatement::new("DROP SCHEMA", steps) }.into())
+    Ok(DdlStatement { notices, warnings, ..DdlStatement::new("DROP SCHEMA", steps) }.into())
 }

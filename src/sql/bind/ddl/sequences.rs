@@ -1,5 +1,6 @@
 //! Sequences, and the columns that take their numbers from one.
 
+use super::references;
 use crate::bind::names::QualifiedName;
 use crate::bind::{Binder, dml, types};
 use crate::parse::{CreateTree, SequenceColumn, SequenceOptions};
@@ -7,9 +8,11 @@ use crate::statement::{BoundStatement, CreateRelation, DdlStatement};
 use arrow::datatypes::DataType;
 use eddyline_protocol::catalog::{CatalogChange, DEFAULT_SCHEMA, IdentityGeneration};
 use eddyline_protocol::sequence::Sequence;
+use eddyline_protocol::stored_expr::{Reference, ReferenceKind};
+use eddyline_protocol::{Catalog, StoredExpr};
 use eddyline_protocol::{ColumnDef, Relation, RelationKind};
 use eddyline_types::{Error, ObjectId, Result, SqlState, sql_types};
-use sqlparser::ast::{self, ObjectName};
+use sqlparser::ast::ObjectName;
 use std::sync::Arc;
 
 /// Maximum bytes of a generated name.
@@ -241,8 +244,8 @@ pub(super) fn of_column(
         Some(name) => binder.qualified(name)?.name,
         None => free_name(&table.name, &column.name, "seq", is_taken),
     };
-    (column.identity, column.default) =
-        (numbered.identity, Some(next_of(&table.schema_name, &name)));
+    column.identity = numbered.identity;
+    column.default = Some(next_of(binder.context.catalog, &table.schema_name, &name));
     let definition = definition(&quoted(&name), &sequence);
     let relation = binder.new_relation(
         QualifiedName { schema: Some(table.schema_name.clone()), name },
@@ -287,56 +290,34 @@ fn quoted(name: &str) -> String {
     if is_plain { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
 }
 
-/// Rows are numbered after their other defaults are computed, so `currval` there would give the
-/// number of an earlier statement.
-pub(super) fn check_defaults(binder: &Binder<'_>, columns: &[ColumnDef]) -> Result<()> {
-    let defaults = || columns.iter().filter_map(|column| column.default.as_deref());
-    for sequence in columns.iter().filter_map(|column| of_default(binder, column).ok().flatten()) {
-        if defaults()
-            .any(|text| text.contains("currval") && text.contains(&format!("{}'", sequence.name)))
-        {
-            return Err(Error::unsupported(
-                "a DEFAULT with currval of a sequence that numbers the same table is not supported",
-            ));
-        }
-    }
-    Ok(())
-}
-
 /// The default of a column that a sequence numbers.
-pub(crate) fn next_of(schema: &str, name: &str) -> String {
-    let schema =
+fn next_of(catalog: &Catalog, schema: &str, name: &str) -> StoredExpr {
+    let qualifier =
         if schema == DEFAULT_SCHEMA { String::new() } else { format!("{}.", quoted(schema)) };
-    format!("nextval('{}'::regclass)", format!("{schema}{}", quoted(name)).replace('\'', "''"))
+    let constant = format!("{qualifier}{}", quoted(name)).replace('\'', "''");
+    let sequence = Reference {
+        kind: ReferenceKind::Relation,
+        schema: schema.to_owned(),
+        name: name.to_owned(),
+    };
+    StoredExpr {
+        text: format!("nextval('{constant}'::regclass)"),
+        references: (!catalog.is_upgrading()).then(|| vec![sequence]),
+    }
 }
 
-/// The sequence of a `nextval` default; `None` for other defaults.
+/// The sequence of a default that is only a call of `nextval`.
 pub(crate) fn of_default(binder: &Binder<'_>, column: &ColumnDef) -> Result<Option<Arc<Relation>>> {
-    let Some(text) = column.default.as_deref().filter(|text| text.contains("nextval")) else {
+    let Some(default) = column.default.as_ref().filter(|expr| !expr.is_self_contained()) else {
         return Ok(None);
     };
-    let ast::Expr::Function(call) = dml::parse_expr(text)? else { return Ok(None) };
-    let ast::FunctionArguments::List(arguments) = &call.args else { return Ok(None) };
-    let is_next =
-        matches!(call.name.to_string().to_lowercase().as_str(), "nextval" | "pg_catalog.nextval");
-    let [ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(argument))] =
-        arguments.args.as_slice()
-    else {
+    let Some(name) = references::numbering_sequence(&dml::parse_expr(default)?) else {
         return Ok(None);
     };
-    let mut argument = argument;
-    while let ast::Expr::Cast { expr, .. } | ast::Expr::Nested(expr) = argument {
-        argument = expr;
-    }
-    let ast::Expr::Value(value) = argument else { return Ok(None) };
-    let ast::Value::SingleQuotedString(name) = &value.value else { return Ok(None) };
-    if !is_next {
-        return Ok(None);
-    }
     let found = binder
         .context
         .catalog
-        .named(name, binder.context.search_path)
+        .named(&name, binder.context.search_path)
         .filter(|r| r.sequence.is_some());
     let missing =
         || Error::user(SqlState::UNDEFINED_TABLE, format!("relation \"{name}\" does not exist"));
@@ -363,38 +344,24 @@ pub(crate) fn check_generated_always(relation: &Relation, targets: &[usize]) -> 
     .with_hint("Use OVERRIDING SYSTEM VALUE to override."))
 }
 
-/// Refuses to drop a sequence that a remaining table's default uses.
-pub(crate) fn check_unused(
-    binder: &Binder<'_>,
-    sequence: &Relation,
-    dropped: &[ObjectId],
-) -> Result<()> {
-    for table in binder
-        .context
-        .catalog
-        .relations
-        .values()
-        .filter(|r| r.kind == RelationKind::Table && !dropped.contains(&r.id))
-    {
-        for column in &table.columns {
-            let is_used =
-                of_default(binder, column).ok().flatten().is_some_and(|s| s.id == sequence.id);
-            if is_used {
-                let message = format!(
-                    "cannot drop sequence {} because other objects depend on it",
-                    sequence.name
-                );
-                let detail = format!(
-                    "default value for column {} of table {} depends on sequence {}",
-                    column.name, table.name, sequence.name
-                );
-                return Err(Error::user(SqlState::DEPENDENT_OBJECTS, message)
-                    .with_detail(detail)
-                    .with_hint("Drop the table."));
-            }
-        }
+/// Refuses to drop a sequence that an expression names. Domains are dependents.
+pub(crate) fn check_unused(catalog: &Catalog, sequence: &Arc<Relation>) -> Result<()> {
+    let dropped = catalog.with_dependents([sequence.id]);
+    let dropped =
+        Vec::from_iter(dropped.iter().filter_map(|id| catalog.relations.get(id).cloned()));
+    let users =
+        references::users(catalog, &dropped).into_iter().filter(|(_, of)| of.id == sequence.id);
+    let lines = Vec::from_iter(
+        users.map(|(user, _)| format!("{user} depends on sequence {}", sequence.name)),
+    );
+    if lines.is_empty() {
+        return Ok(());
     }
-    Ok(())
+    let message =
+        format!("cannot drop sequence {} because other objects depend on it", sequence.name);
+    Err(Error::user(SqlState::DEPENDENT_OBJECTS, message)
+        .with_detail(lines.join("\n"))
+        .with_hint("Drop the default or the table first."))
 }
 
 #[cfg(test)]
@@ -411,7 +378,8 @@ mod tests {
 
     #[test]
     fn a_default_names_its_sequence_as_sql_does() {
-        assert_eq!(next_of("public", "t_id_seq"), "nextval('t_id_seq'::regclass)");
-        assert_eq!(next_of("S", "it's"), "nextval('\"S\".\"it''s\"'::regclass)");
+        let catalog = Catalog::default();
+        assert_eq!(next_of(&catalog, "public", "t_id_seq").text, "nextval('t_id_seq'::regclass)");
+        assert_eq!(next_of(&catalog, "S", "it's").text, "nextval('\"S\".\"it''s\"'::regclass)");
     }
 }

@@ -1,5 +1,6 @@
 //! User-defined types: enums, composite types and domains.
 
+use super::references;
 use crate::BoundStatement;
 use crate::bind::dml;
 use crate::bind::names::{folded, quoted};
@@ -8,6 +9,7 @@ use crate::bind::{Binder, declared_types};
 use crate::parse::{ColumnTree, ConstraintKind, ConstraintTree};
 use crate::statement::DdlStatement;
 use arrow::datatypes::DataType;
+use eddyline_protocol::StoredExpr;
 use eddyline_protocol::catalog::{CatalogChange, DEFAULT_SCHEMA};
 use eddyline_protocol::constraint::CheckConstraint;
 use eddyline_protocol::declared_type::DeclaredType;
@@ -133,7 +135,7 @@ pub(super) fn bind_domain(
         ));
     }
     relation.columns = vec![base.clone()];
-    binder.pin_column_expressions(&mut relation);
+    binder.bind_column_expressions(&mut relation);
     let schema =
         datafusion::common::DFSchema::try_from(relation.schema()).map_err(|e| binder.failure(e))?;
     let mut checks: Vec<CheckConstraint> = Vec::new();
@@ -159,16 +161,26 @@ pub(super) fn bind_domain(
         binder.standalone(condition, &schema, None)?;
     }
     checks.sort_by(|a, b| a.name.cmp(&b.name));
-    let sequence = super::sequences::of_default(binder, &base)?.map(|sequence| sequence.id);
-    relation.depends_on = binder.reads.borrow().iter().copied().chain(sequence).collect();
+    super::sequences::of_default(binder, &base)?;
+    let catalog = binder.context.catalog;
+    let own_default = relation.columns[0].default.as_ref();
+    let named =
+        own_default.iter().flat_map(|expr| references::referenced(expr, &relation, catalog));
+    let sequences = Vec::from_iter(named.filter(|of| of.sequence.is_some()).map(|of| of.id));
+    // Tables of any schema use it.
+    let default = match own_default {
+        Some(expr) => Some(StoredExpr {
+            text: references::qualified(expr, &relation.schema_name, catalog, &[]),
+            references: expr.references.clone(),
+        }),
+        None => base.own_domain().and_then(|parent| parent.default.clone()),
+    };
+    relation.depends_on = binder.reads.borrow().iter().copied().chain(sequences).collect();
     let domain = DomainType {
         of: UserType { id: relation.id, name: display_name(&relation) },
         parent: base.domain.clone(),
         data_type: base.data_type.clone(),
-        // Tables of any schema use it.
-        default: relation.columns[0].effective_default().map(|text| {
-            super::qualify::qualified(text, binder.context.catalog, Some(&relation), &[])
-        }),
+        default,
         is_required: tree.not_null,
         checks,
     };

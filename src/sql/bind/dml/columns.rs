@@ -1,6 +1,7 @@
 //! The target table of DML, and the values of omitted columns.
 
-use crate::bind::ddl::{qualify, sequences};
+use crate::bind::ddl::references;
+use crate::bind::ddl::sequences;
 use crate::bind::expr::{TypedExpr, null};
 use crate::bind::query::scope::{FromItem, NameScope, ScopeColumn};
 use crate::bind::query::{QueryBinder, RowOrder, plans, refuse};
@@ -8,6 +9,7 @@ use crate::bind::{Binder, output};
 use crate::stream::table::evaluate_once;
 use datafusion::common::DFSchema;
 use datafusion::logical_expr::{EmptyRelation, Expr, LogicalPlan};
+use eddyline_protocol::StoredExpr;
 use eddyline_protocol::catalog::DEFAULT_SCHEMA;
 use eddyline_protocol::{ColumnDef, Relation, RelationKind};
 use eddyline_types::nested::has_leaf;
@@ -60,23 +62,19 @@ impl Binder<'_> {
     /// A table whose defaults and generated columns name the sequences and functions of its own
     /// schema or `public`, whatever the writer's search path has before those.
     fn with_qualified_defaults(&self, table: Arc<Relation>) -> Arc<Relation> {
-        let has_call = |text: &&mut String| text.contains('(');
-        let is_plain = |column: &ColumnDef| {
-            column.default.iter().chain(&column.generated).all(|text| !text.contains('('))
-        };
-        if table.schema_name == DEFAULT_SCHEMA && self.context.search_path == [DEFAULT_SCHEMA]
-            || table.columns.iter().all(is_plain)
-        {
+        let mut exprs =
+            table.columns.iter().flat_map(|column| column.default.iter().chain(&column.generated));
+        let has_own_path =
+            table.schema_name == DEFAULT_SCHEMA && self.context.search_path == [DEFAULT_SCHEMA];
+        if has_own_path || exprs.all(StoredExpr::is_self_contained) {
             return table;
         }
         let mut qualified = Relation::clone(&table);
-        for text in qualified
-            .columns
-            .iter_mut()
-            .flat_map(|column| column.default.iter_mut().chain(&mut column.generated))
-            .filter(has_call)
-        {
-            *text = qualify::qualified(text, self.context.catalog, Some(&table), &[]);
+        for ColumnDef { default, generated, .. } in &mut qualified.columns {
+            for expr in default.iter_mut().chain(generated) {
+                expr.text =
+                    references::qualified(expr, &table.schema_name, self.context.catalog, &[]);
+            }
         }
         Arc::new(qualified)
     }
@@ -145,7 +143,7 @@ pub(crate) fn default_text(
     binder: &Binder<'_>,
     default: &ast::Expr,
     column: &ColumnDef,
-) -> Result<String> {
+) -> Result<StoredExpr> {
     let expr = default_expr(binder, default, column)?;
     let literal = match super::without_parentheses(default) {
         ast::Expr::Cast { expr, .. } => {
@@ -169,10 +167,11 @@ pub(crate) fn default_text(
     let value = is_fixed
         .then(|| evaluate_once(&expr, datafusion::logical_expr::Volatility::Stable))
         .flatten();
-    Ok(value.map_or_else(
+    let text = value.map_or_else(
         || default.to_string(),
         |value| format!("'{}'", TextColumn::new(&value).text(0).replace('\'', "''")),
-    ))
+    );
+    Ok(text.into())
 }
 
 /// The default of a column of an existing table, NULL if it has none.
@@ -181,6 +180,14 @@ pub(crate) fn stored_default(binder: &Binder<'_>, column: &ColumnDef) -> Result<
         Some(text) => default_expr(binder, &parse_expr(text)?, column),
         None => null(&column.data_type),
     }
+}
+
+/// Whether the statement or a default may read the number that a row has just drawn.
+fn reads_sequences(binder: &Binder<'_>, relation: &Relation) -> bool {
+    const READERS: &[&str] = &["currval", "lastval"];
+    let mut defaults = relation.columns.iter().filter_map(ColumnDef::effective_default);
+    matches!(&binder.parsed.tree, crate::parse::StatementTree::Sql(tree) if references::calls(tree, READERS))
+        || defaults.any(|text| parse_expr(text).is_ok_and(|expr| references::calls(&expr, READERS)))
 }
 
 /// The default of an omitted column. A sequence default is recorded in `numbered` at `place`, and
@@ -193,8 +200,10 @@ pub(crate) fn omitted_column_value(
     numbered: &mut Vec<(usize, ObjectId)>,
 ) -> Result<Expr> {
     // Columns that are computed from others need their values at once.
-    let is_alone = relation.columns.iter().all(|c| c.generated.is_none());
-    match sequences::of_default(binder, column)?.filter(|_| is_alone) {
+    let is_alone = || {
+        relation.columns.iter().all(|c| c.generated.is_none()) && !reads_sequences(binder, relation)
+    };
+    match sequences::of_default(binder, column)?.filter(|_| is_alone()) {
         Some(sequence) => {
             numbered.push((place, sequence.id));
             null(&column.data_type)

@@ -12,6 +12,7 @@ use crate::statement::{DmlKind, DmlStatement, TableLoad};
 use datafusion::logical_expr::{Case, Expr};
 use eddyline_expr::processing_time::PROCTIME;
 use eddyline_expr::walk::WalkTree;
+use eddyline_protocol::StoredExpr;
 use eddyline_protocol::constraint::RowExpr;
 use eddyline_protocol::{ColumnDef, Relation};
 use eddyline_types::{Error, Result, SqlState};
@@ -98,7 +99,7 @@ fn row_expr(
         .collect();
     columns.sort_unstable();
     Ok(RowExpr {
-        sql: binder.pinned(&unqualified(written), &table.schema_name),
+        sql: binder.stored_expr(&unqualified(written), &table.schema_name),
         expr: encode_expr(&expr, &schema)?,
         columns,
     })
@@ -124,7 +125,7 @@ pub(crate) fn index_expr(
     Ok(if matches!(without_parentheses(written), ast::Expr::Function(_)) {
         expr
     } else {
-        RowExpr { sql: format!("({})", expr.sql), ..expr }
+        RowExpr { sql: StoredExpr { text: format!("({})", expr.sql), ..expr.sql }, ..expr }
     })
 }
 

@@ -80,7 +80,7 @@ impl AlterTableBinder<'_, '_> {
     /// A new column's default, if all rows get the same value. Otherwise the rows are written,
     /// which also reports any error.
     fn constant_default(&self, column: &ColumnDef, tree: &ColumnTree) -> Option<ArrayRef> {
-        let mut text = column.default.clone()?;
+        let mut text = column.default.clone()?.text;
         if column.domain.is_some() {
             return None;
         }
@@ -289,7 +289,7 @@ impl AlterTableBinder<'_, '_> {
             .iter_mut()
             .flat_map(|column| &mut column.generated)
             .chain(checks)
-            .try_for_each(|text| rename_in(text, &old, new))?;
+            .try_for_each(|expr| rename_in(&mut expr.text, &old, new))?;
         self.renamed.push((old.clone(), new.to_owned()));
         let column = &mut self.new.columns[position];
         column.name = new.to_owned();

@@ -157,7 +157,7 @@ fn is_new_column(relation: &Relation, name: &str, if_not_exists: bool) -> Result
 
 /// Checks the new columns, and brings the connector and the definition in line with them.
 fn finish_relation(binder: &Binder<'_>, new: &mut Relation) -> Result<()> {
-    binder.pin_column_expressions(new);
+    binder.bind_column_expressions(new);
     let read = create::read_columns(new);
     if let Some(spec) = &mut new.spec {
         // Dropping a column shifts the later ones.
@@ -320,7 +320,7 @@ impl AlterTableBinder<'_, '_> {
             for expr in keys.chain(&mut of.details.predicate) {
                 self.renamed
                     .iter()
-                    .try_for_each(|(from, to)| columns::rename_in(&mut expr.sql, from, to))?;
+                    .try_for_each(|(from, to)| columns::rename_in(&mut expr.sql.text, from, to))?;
             }
             if of.is_covering() && !self.is_rewritten {
                 new.columns = index::mirrored(&self.new.columns[..old.columns.len()]);

@@ -212,7 +212,7 @@ struct BlockBuilder<'q> {
 fn key_names(table: &Relation, path: &KeyPath<'_>, is_range: bool) -> String {
     let name = |part: KeyPart| match part {
         KeyPart::Column(at) => table.columns[at].name.clone(),
-        KeyPart::Expression(expr) => expr.sql,
+        KeyPart::Expression(expr) => expr.sql.text,
     };
     let names: Vec<String> = match path
         .relation
