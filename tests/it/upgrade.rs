@@ -112,7 +112,7 @@ async fn check(server: &TestServer, suite: &str, release: &str) {
 
 #[tokio::test]
 async fn the_data_of_every_release_opens_and_its_views_follow_new_writes() {
-    for release in ["7d7718c", "b363a0d", "codec-11", "cabf067", "meta-log-2"] {
+    for release in ["7d7718c", "b363a0d", "codec-11", "cabf067", "meta-log-2", "027af10"] {
         let dir = copy_of(&format!("releases/{release}"));
         check(&TestServer::start(dir.path()), "releases", release).await;
         let server = TestServer::start(dir.path());
@@ -231,6 +231,14 @@ async fn distributions_and_zone_maps_are_stored() {
 async fn text_search_values_and_gin_indexes_are_stored() {
     let dir = copy_of("text-search/codec-24");
     check(&TestServer::start(dir.path()), "text-search", "codec-24").await;
+}
+
+#[tokio::test]
+async fn stored_expressions_keep_the_objects_that_they_name() {
+    for release in ["027af10", "codec-27"] {
+        let dir = copy_of(&format!("references/{release}"));
+        check(&TestServer::start(dir.path()), "references", release).await;
+    }
 }
 
 #[tokio::test]

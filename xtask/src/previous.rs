@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const LAST_RELEASE: &str = "cabf067";
+const LAST_RELEASE: &str = "027af10";
 /// The test needs the release's behaviour, not its speed, and optimising it takes most of an hour.
 const UNOPTIMISED: &[(&str, &str)] = &[
     ("CARGO_PROFILE_DEV_DEBUG", "false"),

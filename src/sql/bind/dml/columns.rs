@@ -11,6 +11,7 @@ use datafusion::common::DFSchema;
 use datafusion::logical_expr::{EmptyRelation, Expr, LogicalPlan};
 use eddyline_protocol::StoredExpr;
 use eddyline_protocol::catalog::DEFAULT_SCHEMA;
+use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{ColumnDef, Relation, RelationKind};
 use eddyline_types::nested::has_leaf;
 use eddyline_types::sql_types::TIMETZ;
@@ -200,10 +201,14 @@ pub(crate) fn omitted_column_value(
     numbered: &mut Vec<(usize, ObjectId)>,
 ) -> Result<Expr> {
     // Columns that are computed from others need their values at once.
-    let is_alone = || {
-        relation.columns.iter().all(|c| c.generated.is_none()) && !reads_sequences(binder, relation)
+    let is_alone = relation.columns.iter().all(|c| c.generated.is_none());
+    // Only a recorded sequence numbers rows with the privileges of the table's owner.
+    let is_read = |sequence: &Relation| {
+        let object = PrivilegeObject::Relation(sequence.id);
+        reads_sequences(binder, relation)
+            && binder.context.catalog.has_privilege(binder.context.user, Privilege::Usage, &object)
     };
-    match sequences::of_default(binder, column)?.filter(|_| is_alone()) {
+    match sequences::of_default(binder, column)?.filter(|sequence| is_alone && !is_read(sequence)) {
         Some(sequence) => {
             numbered.push((place, sequence.id));
             null(&column.data_type)
