@@ -10,7 +10,7 @@ use arrow::array::ArrayRef;
 use eddyline_connect::{CallBudget, CallOutcome, ExternalFunction, with_hint};
 use eddyline_env::clock::{self, Instant};
 use eddyline_operators::external::queue::{CallDigest, CallQueue, PendingCall};
-use eddyline_protocol::delay::BUDGET_EXHAUSTED;
+
 use eddyline_protocol::{ConnectorSpec, Fragment, JobStatus};
 use eddyline_types::{Error, JobId, ObjectId, OperatorId, Result};
 use futures::StreamExt;
@@ -216,16 +216,11 @@ impl CallWorker {
         let now_ms = clock::unix_millis();
         let used = self.queue.usage().in_period(budget.period_start_ms(now_ms));
         match budget.exhausted(used.requests + in_flight as u64, used.tokens, now_ms) {
-            None if self
-                .queue
-                .outage()
-                .is_some_and(|reason| reason.starts_with(BUDGET_EXHAUSTED)) =>
-            {
-                self.queue.set_outage(None)
-            }
+            None if self.queue.is_over_budget() => self.queue.set_outage(None),
             None => {}
             Some(limit) if in_flight == 0 => {
-                self.report(format!("{BUDGET_EXHAUSTED}: {limit}"));
+                self.report(format!("the budget for model calls is exhausted: {limit}"));
+                self.queue.set_over_budget();
                 return false;
             }
             // A request in flight may yet turn out to be free.

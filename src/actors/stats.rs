@@ -209,6 +209,7 @@ pub(crate) fn add_to_job(job: &mut JobStats, shard: &ShardStats, is_entry: bool,
     job.outage = job.outage.take().or_else(|| {
         has_backlog.then(|| "it is catching up on rows that waited for a function".to_owned())
     });
+    job.is_over_budget |= shard.call_queues.iter().any(|queue| queue.is_over_budget());
     job.errors += get(&shard.errors);
     if is_entry {
         job.rows_in += get(&shard.rows_in);

@@ -299,6 +299,7 @@ impl ShardRegistry {
 
     /// Statistics by job.
     pub fn stats(&self) -> StatsByJob {
+        let is_upgrading = self.config().catalog.borrow().is_upgrading();
         let registry = self.entries();
         let mut stats = StatsByJob::new();
         for fragment in registry.fragments.values() {
@@ -308,6 +309,7 @@ impl ShardRegistry {
                 .iter()
                 .for_each(|s| add_to_job(job, &s.stats, fragment.is_entry, fragment.is_output));
             fragment.shards.iter().for_each(|s| job.backfill.merge(*s.stats.backfill.lock()));
+            job.is_over_budget &= !is_upgrading;
         }
         stats
     }

@@ -126,9 +126,7 @@ pub(crate) struct StrictReader(pub(crate) Box<dyn SourceReader>);
 impl SourceReader for StrictReader {
     async fn next(&mut self, max_rows: usize) -> Result<Option<SourceBatch>> {
         let batch = self.0.next(max_rows).await?;
-        match batch.as_ref().and_then(|b| {
-            b.errors.iter().find(|record| !eddyline_formats::MissingColumns::is_warning(record))
-        }) {
+        match batch.as_ref().and_then(|b| b.errors.iter().find(|record| !record.is_warning)) {
             None => Ok(batch),
             Some(error) => Err(Error::user(
                 SqlState::INVALID_TEXT,

@@ -286,6 +286,7 @@ fn error_at(
 ) -> ErrorRecord {
     ErrorRecord {
         kind: kind.to_owned(),
+        is_warning: false,
         expression: column,
         source_position: Some(position.to_string()),
         payload: payload.map(|p| p[..p.len().min(MAX_PAYLOAD_BYTES)].to_vec()),

@@ -9,6 +9,7 @@
 use arrow::array::{Array, ArrayRef, AsArray, OffsetSizeTrait, RecordBatch};
 use arrow::datatypes::DataType;
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr, expressions::Literal};
+use eddyline_types::ErrorCause;
 use eddyline_types::{Error, Result, SqlState};
 use std::cell::Cell;
 use std::ops::Range;
@@ -102,11 +103,12 @@ pub fn check() -> Result<()> {
 pub fn exceeded() -> Error {
     Error::user(SqlState::OUT_OF_MEMORY, EXCEEDED)
         .with_hint("Compute smaller values, or raise --memory-limit.")
+        .with_cause(ErrorCause::AllowanceExceeded)
 }
 
 /// Whether an error is that of [`reserve`], which fewer rows may avoid.
 pub fn is_exceeded(error: &Error) -> bool {
-    error.sqlstate() == SqlState::OUT_OF_MEMORY && error.message() == EXCEEDED
+    error.is_caused_by(ErrorCause::AllowanceExceeded)
 }
 
 /// Chooses how many rows are evaluated at a time, and remembers it from one batch to the next.

@@ -2,7 +2,6 @@
 //! half away from zero, and a decimal result has the requested scale.
 
 use crate::assignment::assign;
-use crate::operators::no_operator;
 use crate::pg_types::{self, NUMERIC};
 use arrow::array::{Array, ArrayRef, AsArray, Float64Array};
 use arrow::datatypes::{DataType, Float64Type, Int64Type};
@@ -61,10 +60,7 @@ impl RoundFunction {
             SqlState::UNDEFINED_FUNCTION,
             format!("function {}({}) does not exist", self.name, types.join(", ")),
         );
-        let hint = no_operator(&DataType::Null, "", &DataType::Null)
-            .hint()
-            .unwrap_or_default()
-            .replace("operator", "function");
+        let hint = "No function matches the given name and argument types. You might need to add explicit type casts.";
         DataFusionError::External(Box::new(error.with_hint(hint)))
     }
 

@@ -332,10 +332,8 @@ fn append(
 /// The message of a problem with a column starts with that column.
 fn in_row(row: usize, (error, column): RecordError) -> Error {
     let place = format!("row {}{}", row + 1, if column.is_some() { "," } else { ":" });
-    let mut placed =
-        Error::new(error.kind(), error.sqlstate(), format!("{place} {}", error.message()));
-    placed = error.detail().into_iter().fold(placed, Error::with_detail);
-    error.hint().into_iter().fold(placed, Error::with_hint)
+    let placed = Error::new(error.kind(), error.sqlstate(), format!("{place} {}", error.message()));
+    placed.with_notes_of(&error)
 }
 
 /// Clients send documents as text, and text as documents: a text column takes the JSON of an array

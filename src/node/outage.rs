@@ -3,6 +3,7 @@
 use anyhow::anyhow;
 use eddyline_env::clock;
 use eddyline_objects::ObjectStorage;
+use eddyline_types::ErrorCause;
 use eddyline_types::{Error, Result, SqlState};
 use std::time::Duration;
 
@@ -36,7 +37,9 @@ pub(super) async fn wait_for_store<T, F: Future<Output = Result<T>>>(
     loop {
         match clock::timeout(RESPONSE_TIMEOUT, &mut attempt).await {
             None => warn(&"the request has not finished"),
-            Some(Err(error)) if is_unavailable(&error) && !is_rejection(&error) => {
+            Some(Err(error))
+                if is_unavailable(&error) && !error.is_caused_by(ErrorCause::RequestRejected) =>
+            {
                 warn(&error);
                 clock::sleep(RETRY_INTERVAL).await;
                 attempt.set(step());
@@ -49,19 +52,4 @@ pub(super) async fn wait_for_store<T, F: Future<Output = Result<T>>>(
 fn is_unavailable(error: &Error) -> bool {
     [SqlState::IO_ERROR, SqlState::DISK_FULL, SqlState::CANNOT_CONNECT_NOW]
         .contains(&error.sqlstate())
-}
-
-/// Whether the response blames the request, as for an expired token or a wrong region. opendal has
-/// the status only in its text.
-fn is_rejection(error: &Error) -> bool {
-    let detail = error.detail().unwrap_or_default();
-    let status: Option<u16> =
-        detail.split_once("{ status: ").and_then(|(_, rest)| rest.get(..3)?.parse().ok());
-    match status {
-        // A timeout, a conflict, throttling, and R2's closed connection.
-        Some(408 | 409 | 429 | 499) => false,
-        // S3 reports a stalled upload with 400.
-        Some(300..500) => !detail.contains("RequestTimeout"),
-        _ => false,
-    }
 }

@@ -48,6 +48,7 @@ impl ComputeStats {
             figure.errors += more.errors;
             figure.shards += more.shards;
             figure.backfill.merge(more.backfill);
+            figure.is_over_budget |= more.is_over_budget;
             figure.outage = figure.outage.take().or(more.outage);
         }
         self.shards.extend(other.shards);

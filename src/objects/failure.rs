@@ -1,5 +1,6 @@
 //! Classifies object store errors: not found, disk full, access denied, or temporarily unavailable.
 
+use eddyline_types::ErrorCause;
 use eddyline_types::{Error, ErrorKind, SqlState};
 
 /// Turns an error of an operation on an object into ours. The text of the store goes into the
@@ -46,7 +47,22 @@ pub(crate) fn map(operation: &str, name: &str, error: opendal::Error) -> Error {
             ),
         }
     };
+    let made =
+        if is_rejection(&text) { made.with_cause(ErrorCause::RequestRejected) } else { made };
     made.with_detail(text)
+}
+
+/// Whether the response blames the request. opendal has the status only in its text.
+fn is_rejection(text: &str) -> bool {
+    let status: Option<u16> =
+        text.split_once("{ status: ").and_then(|(_, rest)| rest.get(..3)?.parse().ok());
+    match status {
+        // A timeout, a conflict, throttling, and R2's closed connection.
+        Some(408 | 409 | 429 | 499) => false,
+        // S3 reports a stalled upload with 400.
+        Some(300..500) => !text.contains("RequestTimeout"),
+        _ => false,
+    }
 }
 
 /// opendal has no kind for it. These are the words of S3, Azure and GCS.

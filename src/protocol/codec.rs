@@ -7,18 +7,18 @@
 //! bincode 2 is no longer maintained: it is used in this one module only, so that it can be
 //! replaced by a version bump.
 
+use eddyline_types::ErrorCause;
 use eddyline_types::{Error, Result};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::cell::Cell;
+use std::fmt::Display;
 
 /// The version of this release. All from 1 on are read.
 pub const VERSION: u8 = 27;
 /// The version of release 027af10: the oldest that is written, and that a node of the same cluster
 /// may have.
 pub const LAST_RELEASE: u8 = 26;
-/// Part of every error about an unknown, higher format version.
-pub const NEWER: &str = "was written by a newer release of Eddyline";
 
 thread_local! {
     /// The version of what is being decoded: bincode does not tell a field whether it is there.
@@ -65,12 +65,17 @@ pub fn variant<const FIRST: u8, S: Serializer>(
     needs::<FIRST, _, _>(&(), serializer)
 }
 
-/// The error for a file that cannot be decoded: it is damaged, unless the reason says that it is
-/// [`NEWER`].
-pub fn unreadable(what: impl std::fmt::Display, reason: impl std::fmt::Display) -> Error {
-    let reason = reason.to_string();
-    if reason.contains(NEWER) {
-        return Error::corruption(format!("{what} cannot be read: {reason}"))
+/// The error for an unknown, higher format version.
+pub fn newer(what: &str, version: impl Display) -> Error {
+    Error::corruption(format!("{what} was written by a newer release of Eddyline ({version})"))
+        .with_cause(ErrorCause::NewerFormat)
+}
+
+/// The error for a file that cannot be decoded: it is damaged, unless the reason is [`newer`].
+pub fn unreadable(what: impl Display, reason: Error) -> Error {
+    if reason.is_caused_by(ErrorCause::NewerFormat) {
+        return reason
+            .context(format_args!("{what} cannot be read"))
             .with_hint("Run that release or a later one.");
     }
     Error::corruption(format!("{what} is damaged: {reason}"))
@@ -122,9 +127,8 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
         0 => return Err(Error::corruption("record has version 0")),
         1..=VERSION => {}
         _ => {
-            return Err(Error::corruption(format!(
-                "a record {NEWER} (codec version {version}; this release reads up to {VERSION})"
-            )));
+            let versions = format!("codec version {version}; this release reads up to {VERSION}");
+            return Err(newer("a record", versions));
         }
     }
     READING.set(*version);

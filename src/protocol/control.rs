@@ -331,4 +331,10 @@ pub struct JobStats {
     pub outage: Option<String>,
     #[serde(deserialize_with = "crate::codec::since::<19, _, _>")]
     pub backfill: crate::backfill::BackfillStats,
+    /// It waits for the next period of its budget for model calls.
+    #[serde(
+        deserialize_with = "crate::codec::since::<27, _, _>",
+        serialize_with = "crate::codec::added_in::<27, _, _>"
+    )]
+    pub is_over_budget: bool,
 }

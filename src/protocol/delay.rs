@@ -6,9 +6,6 @@ use serde::{Deserialize, Serialize};
 /// The option of a materialized view or sink that sets its freshness target.
 pub const FRESHNESS: &str = "freshness";
 
-/// The start of a job's outage while its model calls wait for the next period of their budget.
-pub const BUDGET_EXHAUSTED: &str = "the budget for model calls is exhausted";
-
 /// Where data waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DelayStage {

@@ -25,6 +25,9 @@ pub struct ErrorRecord {
     pub sqlstate: String,
     /// Its message.
     pub message: String,
+    /// No row was rejected. Only the reader that made the record knows.
+    #[serde(skip)]
+    pub is_warning: bool,
 }
 
 /// The kind of a row below its input's watermark. Such records are data: each one is kept.

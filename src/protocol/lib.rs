@@ -28,6 +28,7 @@ pub mod fence;
 pub mod frontier;
 pub mod function;
 pub mod initial_default;
+mod lost_state;
 pub mod memtable;
 pub mod node;
 pub mod persistent;
@@ -51,6 +52,7 @@ pub use catalog::{
 };
 pub use error_record::ErrorRecord;
 pub use frontier::{Frontier, Frontiers};
+pub use lost_state::LostState;
 pub use plan::{
     Dispatch, Edge, EdgeFrom, Expr, Fragment, FragmentGraph, FragmentHead, OperatorKind,
     OperatorNode,

@@ -13,6 +13,7 @@ use eddyline_protocol::staging::StagingOwner;
 use eddyline_protocol::{
     Catalog, FragmentGraph, JobStatus, Relation, StoreVersion, VersionDelta, codec,
 };
+use eddyline_types::ErrorCause;
 use eddyline_types::{
     DomainId, Epoch, Error, ErrorKind, JobId, NodeId, ObjectId, Result, SqlState,
 };
@@ -207,6 +208,7 @@ pub enum RejectionCode {
     Fenced,
     DuplicateDatabase,
     UndefinedDatabase,
+    Quarantined,
 }
 
 impl ChangeRejection {
@@ -230,6 +232,10 @@ impl ChangeRejection {
             RejectionCode::UndefinedObject => Error::user(SqlState("42704"), &self.message),
             RejectionCode::NotReady => {
                 Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, &self.message)
+            }
+            RejectionCode::Quarantined => {
+                Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, &self.message)
+                    .with_cause(ErrorCause::Quarantined)
             }
             RejectionCode::Changed => {
                 Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, &self.message)
@@ -301,11 +307,7 @@ impl MetaCommand {
         let envelope = CommandEnvelope::decode(bytes)
             .map_err(|e| Error::corruption(format!("meta command cannot be decoded: {e}")))?;
         if envelope.format > FORMAT {
-            return Err(Error::corruption(format!(
-                "a meta command {} (format {})",
-                codec::NEWER,
-                envelope.format
-            )));
+            return Err(codec::newer("a meta command", format_args!("format {}", envelope.format)));
         }
         if envelope.format != FORMAT {
             return Err(Error::corruption(format!(
@@ -376,10 +378,7 @@ fn decode_change(item: &EncodedChange) -> Result<MetaChange> {
         kind::LEAD => MetaChange::Lead { node: codec::decode(bytes)? },
         kind::RESERVE_EPOCHS => MetaChange::ReserveEpochs { upto: codec::decode(bytes)? },
         other => {
-            return Err(Error::corruption(format!(
-                "a meta command {} (kind {other})",
-                codec::NEWER
-            )));
+            return Err(codec::newer("a meta command", format_args!("kind {other}")));
         }
     })
 }

@@ -372,7 +372,7 @@ impl MetaState {
             Some(JobStatus::Quarantined { reason }) => {
                 let message =
                     format!("{} \"{}\" is quarantined", relation.kind.name(), relation.name);
-                let mut rejection = ChangeRejection::new(RejectionCode::NotReady, message);
+                let mut rejection = ChangeRejection::new(RejectionCode::Quarantined, message);
                 rejection.detail = Some(reason.clone());
                 rejection.hint = Some("Fix the cause, then run RECOVER.".into());
                 Err(rejection)

@@ -65,6 +65,7 @@ impl RpcFrame {
             hint: error.hint().map(str::to_owned),
             sqlstate: error.sqlstate().0.to_owned(),
             position: error.position(),
+            cause: Some(error.cause_number()),
         };
         RpcFrame::new(FrameKind::Failure, stream, wire.encode_to_vec().into())
     }
@@ -108,6 +109,8 @@ struct WireError {
     sqlstate: String,
     #[prost(uint32, optional, tag = "6")]
     position: Option<u32>,
+    #[prost(uint32, optional, tag = "7")]
+    cause: Option<u32>,
 }
 
 fn kind_number(kind: ErrorKind) -> u32 {
@@ -141,6 +144,27 @@ impl WireError {
         if let Some(position) = self.position {
             error = error.with_position(position);
         }
-        error
+        error.with_cause_number(self.cause)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use eddyline_types::ErrorCause;
+
+    #[test]
+    fn the_cause_of_an_error_reaches_the_other_node() {
+        let plain = Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, "no").with_detail("a row");
+        let quarantine = plain.clone().with_cause(ErrorCause::Quarantined);
+        for error in [&plain, &quarantine] {
+            assert_eq!(RpcFrame::failure(1, error).to_error(), *error);
+        }
+        let sent = WireError::decode(RpcFrame::failure(1, &plain).payload).unwrap();
+        assert_eq!(
+            WireError { cause: None, ..sent }.to_error(),
+            quarantine,
+            "from release 027af10"
+        );
     }
 }

@@ -7,6 +7,7 @@ use crate::frontend::Frontend;
 use crate::run::settings;
 use crate::session::{Session, SessionStatement};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use eddyline_expr::direct::{AccessPath, DirectStep};
 use eddyline_protocol::catalog::{CatalogChange, DEFAULT_SCHEMA};
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{Catalog, Relation};
@@ -14,6 +15,7 @@ use eddyline_serving::system::{
     CatalogReader, ScalarUDF, SessionFunctionContext, StatementShape, SystemSchemas, TableFunction,
     TableSource,
 };
+use eddyline_sql::statement::StatementKind;
 use eddyline_sql::statement::{
     BindContext, BoundStatement, DdlStep, DmlKind, FeedDestination, ParsedStatement, SystemTables,
 };
@@ -38,7 +40,7 @@ pub struct PreparedStatement {
     plan: Arc<BoundStatement>,
     catalog_version: (u64, u64),
     settings: Arc<BTreeMap<String, String>>,
-    kind: &'static str,
+    kind: StatementKind,
     shape: OnceLock<StatementShape>,
     /// The statement as it was last bound again.
     successor: Mutex<Option<Box<PreparedStatement>>>,
@@ -68,17 +70,13 @@ impl PreparedStatement {
         PreparedStatement { held: Some(charge), ..self }
     }
 
-    /// Statement kind, a label of the metrics.
-    pub fn kind(&self) -> &'static str {
+    pub fn kind(&self) -> StatementKind {
         self.kind
     }
 
     /// For `pg_stat_statements`.
     pub(crate) fn shape(&self) -> &StatementShape {
-        let has_options = !matches!(
-            self.kind,
-            "lookup" | "select" | "insert" | "update" | "delete" | "transaction"
-        );
+        let has_options = self.kind.may_have_options();
         self.shape.get_or_init(|| crate::plan_cache::shape::of(self.statement.text(), has_options))
     }
 
@@ -87,9 +85,9 @@ impl PreparedStatement {
         self.held.as_ref().map_or(0, MemoryCharge::bytes)
     }
 
-    /// How it reads without the query engine: the lines of its direct plan, or none for a point
+    /// How it reads without the query engine: the steps of its direct plan, or none for a point
     /// lookup.
-    pub(crate) fn access_paths(&self) -> Option<&[String]> {
+    pub(crate) fn access_paths(&self) -> Option<&[(usize, DirectStep)]> {
         let (is_lookup, direct) = match &*self.plan {
             BoundStatement::Query(query) if query.embeddings.is_empty() => {
                 (query.lookup.is_some(), &query.direct)
@@ -99,14 +97,14 @@ impl PreparedStatement {
             }
             _ => return None,
         };
-        if is_lookup { Some(&[]) } else { Some(&direct.as_ref()?.lines) }
+        if is_lookup { Some(&[]) } else { Some(&direct.as_ref()?.steps) }
     }
 
     /// This statement, if it is as good as one that has literals for its parameters.
     pub(crate) fn in_place_of(self, other: &Self) -> Option<Self> {
         let reads_alike = match (self.access_paths()?, other.access_paths()?) {
             // A parameter of a narrower integer type needs a cast.
-            ([only], []) => only.starts_with("Key lookup"),
+            ([(0, DirectStep::Read { path, .. })], []) => *path == AccessPath::KeyLookup,
             (own, others) => own == others,
         };
         let columns = |of: &Self| {
@@ -180,50 +178,6 @@ impl PreparedStatement {
 fn changed_type() -> Error {
     Error::unsupported("cached plan must not change result type")
         .with_hint("Prepare the statement again.")
-}
-
-fn kind(bound: &BoundStatement) -> &'static str {
-    match bound {
-        BoundStatement::Query(query) if query.lookup.is_some() => "lookup",
-        BoundStatement::Query(_)
-        | BoundStatement::Subscribe(_)
-        | BoundStatement::Declare { .. }
-        | BoundStatement::Fetch { .. }
-        | BoundStatement::Close { .. } => "select",
-        BoundStatement::Dml(dml) => match dml.kind {
-            DmlKind::Insert => "insert",
-            DmlKind::Update => "update",
-            DmlKind::Delete => "delete",
-        },
-        BoundStatement::InsertRows { .. } => "insert",
-        BoundStatement::Compound(_) => "update",
-        BoundStatement::Ddl(ddl) if ddl.tag.starts_with("DROP") => "drop",
-        BoundStatement::CreateRelation(_)
-        | BoundStatement::Ddl(_)
-        | BoundStatement::FindColumns { .. }
-        | BoundStatement::RefreshSchema(_)
-        | BoundStatement::Cdc(_)
-        | BoundStatement::SetRole(_)
-        | BoundStatement::CreateToken(_)
-        | BoundStatement::SetSecret { .. } => "create",
-        BoundStatement::DropDatabase { .. } => "drop",
-        BoundStatement::CopyIn(_)
-        | BoundStatement::CopyOut { .. }
-        | BoundStatement::Replay { .. } => "copy",
-        BoundStatement::Explain { .. }
-        | BoundStatement::ExplainExecute { .. }
-        | BoundStatement::Analyze { .. } => "explain",
-        BoundStatement::SetVariable { .. }
-        | BoundStatement::ResetVariable { .. }
-        | BoundStatement::ShowVariable { .. }
-        | BoundStatement::Discard(_) => "set",
-        BoundStatement::Admin(command) => command.description().kind,
-        BoundStatement::Transaction(_) => "transaction",
-        BoundStatement::Prepare { .. }
-        | BoundStatement::Execute { .. }
-        | BoundStatement::Deallocate { .. }
-        | BoundStatement::Nothing { .. } => "other",
-    }
 }
 
 /// The catalog, settings and user that a statement is bound with.
@@ -324,7 +278,7 @@ impl<'a> BindEnvironment<'a> {
             result,
             statement: statement.clone(),
             hints: hints.to_vec(),
-            kind: kind(&plan),
+            kind: plan.kind(),
             plan,
             catalog_version: self.version,
             settings: self.settings.clone(),
@@ -395,7 +349,7 @@ impl<'a> BindEnvironment<'a> {
             None => eddyline_sql::bind(parsed, &context, hints)?,
         };
         // The current role may have been dropped or revoked. SET must still work, to leave it.
-        if !matches!(kind(&bound), "set" | "transaction") {
+        if !bound.kind().changes_settings() {
             settings::check_role(&self.catalog, self.session.login(), self.session.user())?;
         }
         let (parameters, result) = self.describe(&bound)?;

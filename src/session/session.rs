@@ -397,7 +397,7 @@ impl Session {
         parameters: &'a [ArrayRef],
     ) -> BoxFuture<'a, Result<StatementOutcome>> {
         Box::pin(async move {
-            let timer = self.timer(prepared.kind());
+            let timer = self.timer(prepared.kind().label());
             let time = self.transaction.statement_time();
             let cancel = self.entry.start_at(text, time);
             let deadline =
@@ -406,7 +406,7 @@ impl Session {
                 Ok(()) => {
                     let protocol = self.protocol();
                     let work = async {
-                        if failpoint::hit_labelled("session.execute", prepared.kind()) {
+                        if failpoint::hit_labelled("session.execute", prepared.kind().label()) {
                             return Err(Error::internal("fail point"));
                         }
                         crate::run::run(
@@ -427,7 +427,7 @@ impl Session {
             let has_rows = outcome.as_ref().is_ok_and(|outcome| outcome.schema.is_some());
             let streaming = has_rows.then(|| self.entry.start_streaming(deadline));
             self.entry.finish(&self.transaction);
-            if matches!(prepared.kind(), "create" | "drop" | "store") {
+            if prepared.kind().is_audited() {
                 self.frontend.audit().statement(
                     self.entry.options(),
                     prepared.statement.text(),
@@ -435,7 +435,7 @@ impl Session {
                 );
             }
             let notices = std::mem::take(&mut self.notices);
-            if matches!(prepared.kind(), "set" | "transaction") {
+            if prepared.kind().changes_settings() {
                 self.entry.set_application(&self.variables);
             }
             let outcome =

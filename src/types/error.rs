@@ -30,6 +30,45 @@ pub enum ErrorKind {
     Internal,
 }
 
+/// Why something failed, where a caller must tell apart errors of one SQLSTATE. Code decides by
+/// this, by the kind or by the SQLSTATE, and never by an error's words.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ErrorCause {
+    /// A job is quarantined. The detail is its failure, which may quote its input rows.
+    Quarantined,
+    /// A commit has taken too long, and may still take effect.
+    CommitTimeout,
+    /// No node accepts a table's locks or writes.
+    TableNotRunning,
+    /// A newer release wrote the data.
+    NewerFormat,
+    /// The object store blames the request, as for an expired token or a wrong region.
+    RequestRejected,
+    /// An evaluation has used up its memory, which fewer rows may avoid.
+    AllowanceExceeded,
+    /// The bytes end inside a value.
+    EndOfInput,
+    /// A file ends early, and may still be being written.
+    IncompleteFile,
+    /// Bytes are not UTF-8.
+    InvalidEncoding,
+    /// A captured table must be copied again, and the hint says how.
+    NeedsResnapshot,
+    /// No relation has this name.
+    UnknownRelation(String),
+    /// Two rows have this key, given as `(a)=(1)`.
+    DuplicateKey(String),
+}
+
+/// The causes that travel between nodes. Positions are part of the protocol, so a new one goes last.
+const REMOTE_CAUSES: [ErrorCause; 5] = [
+    ErrorCause::Quarantined,
+    ErrorCause::CommitTimeout,
+    ErrorCause::TableNotRunning,
+    ErrorCause::NewerFormat,
+    ErrorCause::RequestRejected,
+];
+
 /// A five-character SQLSTATE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct SqlState(pub &'static str);
@@ -98,6 +137,7 @@ struct ErrorInner {
     hint: Option<String>,
     position: Option<u32>,
     object: Option<Box<ErrorObject>>,
+    cause: Option<ErrorCause>,
 }
 
 /// What a constraint violation is about. Only the frontend that found it knows: it is not
@@ -121,6 +161,7 @@ impl Error {
             hint: None,
             position: None,
             object: None,
+            cause: None,
         }))
     }
 
@@ -177,6 +218,57 @@ impl Error {
     /// Adds a hint (advice).
     pub fn with_hint(mut self, hint: impl Into<String>) -> Self {
         self.0.hint = Some(hint.into());
+        self
+    }
+
+    /// Adds a hint, unless the error has one of its own.
+    pub fn or_hint(mut self, hint: impl Into<String>) -> Self {
+        self.0.hint.get_or_insert_with(|| hint.into());
+        self
+    }
+
+    /// Takes the detail and the hint of another error.
+    pub fn with_notes_of(mut self, other: &Error) -> Self {
+        self.0.detail.clone_from(&other.0.detail);
+        self.0.hint.clone_from(&other.0.hint);
+        self
+    }
+
+    /// Takes the hint of another error.
+    pub fn with_hint_of(mut self, other: &Error) -> Self {
+        self.0.hint.clone_from(&other.0.hint);
+        self
+    }
+
+    pub fn with_cause(mut self, cause: ErrorCause) -> Self {
+        self.0.cause = Some(cause);
+        self
+    }
+
+    pub fn cause(&self) -> Option<&ErrorCause> {
+        self.0.cause.as_ref()
+    }
+
+    pub fn is_caused_by(&self, cause: ErrorCause) -> bool {
+        self.0.cause == Some(cause)
+    }
+
+    /// The number of its cause between nodes; 0 if it has none that travels.
+    pub fn cause_number(&self) -> u32 {
+        let position = REMOTE_CAUSES.iter().position(|cause| Some(cause) == self.cause());
+        position.map_or(0, |position| position as u32 + 1)
+    }
+
+    /// Restores the cause of an error from another node. Release 027af10 and stored errors have no
+    /// number: what may be a quarantine then counts as one, so that its detail stays private.
+    pub fn with_cause_number(mut self, number: Option<u32>) -> Self {
+        self.0.cause = match number {
+            Some(number) => {
+                number.checked_sub(1).and_then(|at| REMOTE_CAUSES.get(at as usize)).cloned()
+            }
+            None => (self.0.sqlstate == SqlState::NOT_IN_PREREQUISITE_STATE)
+                .then_some(ErrorCause::Quarantined),
+        };
         self
     }
 
@@ -277,15 +369,18 @@ impl<'de> Deserialize<'de> for Error {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Self, D::Error> {
         let (kind, code, message, detail, hint, position) = Deserialize::deserialize(deserializer)?;
         let code: String = code;
-        Ok(Error(Box::new(ErrorInner {
+        let sqlstate = SqlState::of_code(&code);
+        let inner = ErrorInner {
             kind,
-            sqlstate: SqlState::of_code(&code),
+            sqlstate,
             message,
             detail,
             hint,
             position,
             object: None,
-        })))
+            cause: None,
+        };
+        Ok(Error(Box::new(inner)).with_cause_number(None))
     }
 }
 

@@ -37,7 +37,7 @@ pub mod wire_column;
 
 pub use chunk::Chunk;
 pub use epoch::Epoch;
-pub use error::{Error, ErrorKind, ErrorObject, Result, SqlState};
+pub use error::{Error, ErrorCause, ErrorKind, ErrorObject, Result, SqlState};
 pub use ids::{
     DomainId, EdgeId, FragmentId, JobId, NodeId, ObjectId, OperatorId, ShardId, TableId,
 };

@@ -32,6 +32,7 @@ NODES = (
 )
 SETUP = [
     # Without a key, so that a write that is applied twice shows.
+    "CREATE SEQUENCE s",
     "CREATE TABLE events (writer INT, n INT, kind INT)",
     "CREATE TABLE kinds (kind INT PRIMARY KEY, name TEXT)",
     "INSERT INTO kinds SELECT k, 'kind ' || k FROM generate_series(0, 6) k",
@@ -142,6 +143,10 @@ def test_no_write_is_lost_or_repeated(order, tmp_path):
             wait_for_writes()
             # Plans must pass between the releases too.
             create_view(f"totals_{step}", TOTALS)
+            with connect(cluster.urls[step % 2]) as connection:
+                connection.execute(
+                    f"CREATE TABLE coded_{step} (code TEXT DEFAULT 'A-' || nextval('s'))"
+                )
     for url in cluster.urls:
         check(url, writers, views)
 
@@ -151,3 +156,8 @@ def test_no_write_is_lost_or_repeated(order, tmp_path):
     with writing(writers):
         wait_for_writes()
     check(cluster.urls[0], writers, views)
+    with connect(cluster.urls[0]) as connection:
+        connection.execute("ALTER SEQUENCE s RENAME TO r; CREATE SEQUENCE s START 500")
+        for step in range(len(order)):
+            insert = f"INSERT INTO coded_{step} DEFAULT VALUES RETURNING code"
+            assert connection.execute(insert).fetchone() == (f"A-{step + 1}",)

@@ -11,7 +11,7 @@ from harness.brokers import Nats
 
 pytestmark = pytest.mark.cluster_full
 
-PREVIOUS = os.environ.get("TESTED_PREVIOUS_PROGRAM")
+PREVIOUS = os.environ.get("TESTED_CABF067_PROGRAM")
 DOUBLED = "g INT GENERATED ALWAYS AS (m * 2) STORED"
 WITH_NULL = [{"id": 1}, {"id": 2, "m": 7}]
 UNCHANGED = "__debezium_unavailable_value"
@@ -163,9 +163,9 @@ def test_a_cast_to_a_user_type_is_refused_by_name(server, folder):
 
 @pytest.mark.nightly
 @pytest.mark.skipif(
-    not PREVIOUS, reason="TESTED_PREVIOUS_PROGRAM does not name the last release"
+    not PREVIOUS, reason="TESTED_CABF067_PROGRAM does not name that release"
 )
-def test_a_quarantined_table_of_the_last_release_recovers_and_keeps_its_keys(
+def test_a_quarantined_table_of_release_cabf067_recovers_and_keeps_its_keys(
     tmp_path, folder, monkeypatch
 ):
     moment = "2024-01-01 10:00:01.3"

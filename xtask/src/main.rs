@@ -9,6 +9,7 @@ mod budget;
 mod cluster;
 mod deps;
 mod dist;
+mod error_words;
 mod function_length;
 mod fuzz;
 mod nightly;
@@ -73,7 +74,7 @@ fn main() {
         ["package", binary] => target_directory()
             .and_then(|target| dist::run(&root(), binary.as_ref(), &target.join("packages"))),
         ["last-release"] => target_directory()
-            .and_then(|target| previous::server(&target))
+            .and_then(|target| previous::server(&target, previous::LAST_RELEASE))
             .map(|path| println!("{}", path.display())),
         ["bench", names @ ..] => server(Tier::Full).and_then(|binary| bench::run(&binary, names)),
         ["fuzz", seconds, targets @ ..] if seconds.parse::<u32>().is_ok() => {

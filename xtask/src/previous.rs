@@ -1,4 +1,4 @@
-//! Builds the last release from the repository's history, for the rolling upgrade test.
+//! Builds a release from the repository's history, for the tests of upgrades.
 
 use crate::{cargo, output, root};
 use anyhow::{Context, Result};
@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const LAST_RELEASE: &str = "027af10";
+pub(crate) const LAST_RELEASE: &str = "027af10";
 /// The test needs the release's behaviour, not its speed, and optimising it takes most of an hour.
 const UNOPTIMISED: &[(&str, &str)] = &[
     ("CARGO_PROFILE_DEV_DEBUG", "false"),
@@ -15,12 +15,12 @@ const UNOPTIMISED: &[(&str, &str)] = &[
 ];
 
 /// The release's server, which is kept in `target` after the first build.
-pub(crate) fn server(target: &Path) -> Result<PathBuf> {
-    let binary = target.join(format!("eddyline-{LAST_RELEASE}"));
+pub(crate) fn server(target: &Path, release: &str) -> Result<PathBuf> {
+    let binary = target.join(format!("eddyline-{release}"));
     if binary.exists() {
         return Ok(binary);
     }
-    let checkout = target.join(LAST_RELEASE);
+    let checkout = target.join(release);
     if !checkout.exists() {
         output(
             Command::new("git")
@@ -29,7 +29,7 @@ pub(crate) fn server(target: &Path) -> Result<PathBuf> {
                 .arg(&checkout),
         )?;
     }
-    output(Command::new("git").args(["checkout", "--force", LAST_RELEASE]).current_dir(&checkout))
+    output(Command::new("git").args(["checkout", "--force", release]).current_dir(&checkout))
         .context("the full history is needed")?;
     // In a shared target directory, the two workspaces would overwrite each other's crates.
     let [manifest, build] =

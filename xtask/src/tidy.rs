@@ -2,7 +2,7 @@
 //! docs, `unsafe`, file and function sizes, dead links, and the two code walks of
 //! docs/ARCHITECTURE.md.
 
-use crate::function_length;
+use crate::{error_words, function_length};
 use anyhow::{Context, Result, bail};
 use std::collections::BTreeMap;
 use std::fs;
@@ -83,6 +83,7 @@ pub fn check(root: &Path) -> Result<()> {
         let source = fs::read_to_string(&file)?;
         let relative = file.strip_prefix(root).unwrap_or(&file).display().to_string();
         long_functions.extend(function_length::find(&relative, &source));
+        found.extend(error_words::violations(&relative, &source));
         for name in exported_types(&source) {
             if let Some(other) = types.insert(name.to_owned(), file.clone()) {
                 found.push(format!(

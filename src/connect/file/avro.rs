@@ -14,6 +14,7 @@ use eddyline_formats::convert::record_error;
 use eddyline_formats::transcode::too_large;
 use eddyline_protocol::ErrorRecord;
 use eddyline_protocol::error_record::MAX_RECORDS_PER_EPOCH;
+use eddyline_types::ErrorCause;
 use eddyline_types::{Error, Result, SqlState};
 
 /// A file being read.
@@ -42,6 +43,7 @@ struct AvroBlock {
 
 fn cut() -> Error {
     Error::user(SqlState::DATA_EXCEPTION, "the file ends inside an Avro block")
+        .with_cause(ErrorCause::IncompleteFile)
 }
 
 impl AvroFile {
@@ -136,14 +138,14 @@ impl AvroFile {
                 Ok(()) => {}
                 Err(error)
                     if self.opener.spec.mode == FileReadMode::Append
-                        && error.message() == cut().message() =>
+                        && error.is_caused_by(ErrorCause::IncompleteFile) =>
                 {
                     self.state.done = true
                 }
                 Err(error) => {
                     // A truncated file may still be being written; reading resumes when it grows.
-                    (self.state.done, self.state.abandoned) =
-                        (true, error.message() != cut().message());
+                    self.state.done = true;
+                    self.state.abandoned = !error.is_caused_by(ErrorCause::IncompleteFile);
                     self.errors.push(self.opener.record(&with_limit_hint(error)));
                 }
             }

@@ -124,7 +124,9 @@ impl FileOpener {
         let hint = "Set the option date_order to 'dmy', 'mdy' or 'ymd'. Without it, a source \
                     reads the month first.";
         Ok(order.err().filter(|_| state.at == 0).map(|error| {
-            decode_error("decode", &error.with_hint(hint), None, &self.split(), None, None)
+            let record =
+                decode_error("decode", &error.with_hint(hint), None, &self.split(), None, None);
+            ErrorRecord { is_warning: true, ..record }
         }))
     }
 

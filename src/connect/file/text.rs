@@ -17,6 +17,7 @@ use eddyline_formats::json::{self, JsonReader};
 use eddyline_formats::{Datum, MissingColumns, RecordError, RowBatchBuilder};
 use eddyline_protocol::ErrorRecord;
 use eddyline_protocol::error_record::MAX_RECORDS_PER_EPOCH;
+use eddyline_types::ErrorCause;
 use eddyline_types::{Error, Result, SqlState};
 
 /// Maximum input bytes per batch.
@@ -263,11 +264,8 @@ impl TextFile {
             // All records may be on one line.
             position["byte"] = self.state.at.into();
         }
-        let is_charset = error.sqlstate().0 == "22021"
-            && error.hint().is_none()
-            && !error.message().contains("0x00");
-        let error = if is_charset {
-            error.with_hint(
+        let error = if error.is_caused_by(ErrorCause::InvalidEncoding) {
+            error.or_hint(
                 "If the file is not UTF-8, set the option encoding after ENCODE, such as \
                  'win1252'.",
             )

@@ -4,6 +4,10 @@
 //! A plan is a tree of select-project-join blocks and the operators between them. A correlated
 //! subplan runs once for each outer row, whose values it gets as further parameters.
 
+mod steps;
+
+pub use steps::{AccessPath, DirectStep};
+
 mod calls;
 mod expr;
 
@@ -27,8 +31,8 @@ pub struct DirectPlan {
     /// The relations that no key narrows.
     pub scanned: Vec<ObjectId>,
     pub uses_vector_index: bool,
-    /// For EXPLAIN.
-    pub lines: Vec<String>,
+    /// Each with its depth.
+    pub steps: Vec<(usize, DirectStep)>,
 }
 
 /// An operator with its inputs.

@@ -5,6 +5,7 @@ use super::read::{bytes, cut, integer, malformed, take};
 use super::{AvroReader, AvroSchema};
 use crate::SchemaSource;
 use crate::transcode::{check_is_text, too_large};
+use eddyline_types::ErrorCause;
 use eddyline_types::{Error, Result, SqlState};
 use std::io::Read;
 
@@ -35,7 +36,7 @@ impl AvroContainer {
             ));
         };
         let (schema, codec, marker) = match metadata(&mut rest) {
-            Err(error) if error.message() == cut().message() => return Ok(None),
+            Err(error) if error.is_caused_by(ErrorCause::EndOfInput) => return Ok(None),
             other => other?,
         };
         let codec =

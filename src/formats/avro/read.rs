@@ -6,6 +6,7 @@ use super::schema::{AvroKind, AvroType, MAX_DEPTH};
 use crate::convert::{Datum, FieldMapping, RecordError, RowBuilder, record_error};
 use crate::debezium::{ChangeEvent, DebeziumOperation};
 use crate::logical::LogicalAnnotation;
+use eddyline_types::ErrorCause;
 use eddyline_types::{Error, Result, SqlState};
 use std::borrow::Cow;
 
@@ -221,7 +222,7 @@ pub(super) fn integer(rest: &mut &[u8]) -> Result<i64> {
 }
 
 pub(super) fn cut() -> Error {
-    malformed("it ends inside a value")
+    malformed("it ends inside a value").with_cause(ErrorCause::EndOfInput)
 }
 
 #[inline]

@@ -6,6 +6,7 @@ use arrow::array::{
     IntervalMonthDayNanoArray, Time64MicrosecondArray, TimestampMicrosecondArray,
 };
 use arrow::datatypes::IntervalMonthDayNano;
+use eddyline_types::ErrorCause;
 use eddyline_types::json::scan::{JsonScanner, RawJson, unescape};
 use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Error, Result, SqlState};
@@ -177,7 +178,8 @@ fn not_text(bytes: &[u8]) -> Error {
         bytes[at],
         super::shown(bytes)
     );
-    Error::user(SqlState("22021"), message)
+    let error = Error::user(SqlState("22021"), message);
+    if bytes[at] == 0 { error } else { error.with_cause(ErrorCause::InvalidEncoding) }
 }
 
 impl<'a> Datum<'a> {

@@ -158,9 +158,6 @@ pub struct DateEvidence {
 }
 
 impl DateEvidence {
-    /// How the error of [`Self::order`] begins.
-    pub(crate) const MESSAGE_START: &str = "the order of day and month is ambiguous";
-
     /// A quick test for whether a text has any date whose order matters.
     pub fn may_be_in(text: &[u8]) -> bool {
         let starts_number = |at: &usize| {
@@ -208,8 +205,11 @@ impl DateEvidence {
             (Some(day), Some(month), _) => format!(": there are both \"{day}\" and \"{month}\""),
             (None, None, Some(either)) => format!(" in \"{either}\""),
         };
-        Err(Error::user(SqlState("22007"), format!("{}{examples}", Self::MESSAGE_START))
-            .with_hint("Set the option date_order to 'dmy', 'mdy' or 'ymd'."))
+        Err(Error::user(
+            SqlState("22007"),
+            format!("the order of day and month is ambiguous{examples}"),
+        )
+        .with_hint("Set the option date_order to 'dmy', 'mdy' or 'ymd'."))
     }
 }
 

@@ -18,7 +18,6 @@ const RECORDS: u64 = 1000;
 const SAMPLE_ROWS: u64 = 32;
 const MAX_FIELDS: usize = 256;
 const MAX_NAME_BYTES: usize = 128;
-const MESSAGE_START: &str = "no field matches column";
 
 /// Field stats of the records since the last [`MissingColumns::observe`].
 #[derive(Default)]
@@ -158,19 +157,12 @@ impl MissingColumns {
                     source_position: position(),
                     sqlstate: SqlState::UNDEFINED_COLUMN.0.into(),
                     message,
+                    is_warning: true,
                     ..ErrorRecord::default()
                 });
             }
         }
         warnings
-    }
-
-    /// Whether a record is a warning, for which no row was rejected.
-    pub fn is_warning(record: &ErrorRecord) -> bool {
-        record.payload.is_none()
-            && [MESSAGE_START, super::locale::DateEvidence::MESSAGE_START]
-                .iter()
-                .any(|start| record.message.starts_with(start))
     }
 
     /// The field that was probably meant for a column.
@@ -206,7 +198,7 @@ fn message(
         }
     };
     format!(
-        "{MESSAGE_START} \"{}\" in {records}; the rows are kept, with {value} in that column{hint}",
+        "no field matches column \"{}\" in {records}; the rows are kept, with {value} in that column{hint}",
         column.name
     )
 }

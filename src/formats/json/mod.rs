@@ -19,6 +19,7 @@ pub use untyped::{BinaryMode, DecimalMode, JsonOptions};
 use crate::convert::locale::TextLocale;
 use crate::convert::{Datum, RecordError, RowBuilder, record_error};
 use connect::ConnectType;
+use eddyline_types::ErrorCause;
 use eddyline_types::json::scan::{JsonScanner, RawJson, syntax};
 use eddyline_types::sql_types::is_json;
 use eddyline_types::{Error, Result, SqlState};
@@ -322,6 +323,7 @@ pub fn text(bytes: &[u8]) -> Result<&str> {
                     e.valid_up_to() + 1
                 ),
             )
+            .with_cause(ErrorCause::InvalidEncoding)
         })
 }
 

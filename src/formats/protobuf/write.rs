@@ -15,13 +15,13 @@ pub fn message_schema(name: &str, fields: &Fields) -> Result<String> {
         .trim_start_matches('.')
         .rsplit_once('.')
         .map_or((String::new(), name), |(p, name)| (format!("package {p};\n"), name));
-    let message = message_text(name, fields, "")?;
-    let import = if message.contains("google.protobuf.Timestamp") {
+    let text = message_text(name, fields, "")?;
+    let import = if text.contains("google.protobuf.Timestamp") {
         "import \"google/protobuf/timestamp.proto\";\n"
     } else {
         ""
     };
-    Ok(format!("syntax = \"proto3\";\n{package}{import}\n{message}"))
+    Ok(format!("syntax = \"proto3\";\n{package}{import}\n{text}"))
 }
 
 fn message_text(name: &str, fields: &Fields, indent: &str) -> Result<String> {

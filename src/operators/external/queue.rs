@@ -27,6 +27,8 @@ struct CallQueueState {
     wanted: VecDeque<PendingCall>,
     answers: Vec<(CallDigest, Result<ArrayRef>)>,
     outage: Option<String>,
+    /// The outage is an exhausted budget.
+    is_over_budget: bool,
     failing_since_ms: Option<u64>,
     is_open: bool,
     /// Counts of calls.
@@ -148,6 +150,16 @@ impl CallQueue {
         let mut shared = self.shared();
         shared.failing_since_ms.take_if(|_| reason.is_none());
         shared.outage = reason;
+        shared.is_over_budget = false;
+    }
+
+    /// Notes that the outage is an exhausted budget.
+    pub fn set_over_budget(&self) {
+        self.shared().is_over_budget = true;
+    }
+
+    pub fn is_over_budget(&self) -> bool {
+        self.shared().is_over_budget
     }
 
     /// Notes that a request has failed, and was not only slow.

@@ -71,6 +71,7 @@ impl RowRejector {
         for (at, row) in json.as_string::<i32>().iter().enumerate() {
             let record = ErrorRecord {
                 kind: kind.into(),
+                is_warning: false,
                 expression: Some(chunk.schema().field(column).name().clone()),
                 source_position: Some(self.position.clone()),
                 payload: None,

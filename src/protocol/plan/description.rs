@@ -3,6 +3,7 @@
 
 use super::OperatorKind;
 use super::ids::PlanIdMut;
+use crate::LostState;
 use crate::catalog::ConnectorSpec;
 use eddyline_types::TableId;
 
@@ -33,8 +34,8 @@ pub trait OperatorDescription {
         None
     }
 
-    /// The state that a rebuild cannot compute again, in words.
-    fn irrecoverable_state(&self) -> Option<&'static str> {
+    /// The state that a rebuild cannot compute again.
+    fn irrecoverable_state(&self) -> Option<LostState> {
         None
     }
 

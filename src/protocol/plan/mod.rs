@@ -31,7 +31,7 @@ pub use models::{EmbedNode, HistoryNode, SegmentHead, VectorIndexNode};
 pub use ordered::{GroupAggNode, OrderedRows, RankFunction, TopNNode, WindowNode};
 pub use recursion::{RecursionNode, RecursionStep, RecursionStepKind};
 pub use rows::{ExpandNode, UnnestNode};
-pub use sink::{SINK_POSITION, SinkLog, SinkMode, SinkNode, change};
+pub use sink::{SinkLog, SinkMode, SinkNode, change};
 pub use time::{
     AsOfNode, DerivedWatermark, DynamicFilterNode, EventTime, ExpiryBound, FilterBound,
     INGESTED_AT, LateColumn, LateRowsNode, RetainedRows, StateExpiry, TemporalJoinNode, TimeBound,

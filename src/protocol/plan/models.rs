@@ -2,6 +2,7 @@
 //! has one shard, and writes its tables at every barrier.
 
 use super::{ExternalCalls, OperatorDescription, PlanIdMut};
+use crate::LostState;
 use crate::catalog::{ColumnDef, ConnectorSpec};
 use crate::codec::since;
 use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch};
@@ -198,11 +199,11 @@ impl OperatorDescription for EmbedNode {
             .for_each(|table| visit(PlanIdMut::Table(table)));
     }
 
-    fn irrecoverable_state(&self) -> Option<&'static str> {
+    fn irrecoverable_state(&self) -> Option<LostState> {
         Some(if self.endpoint.chat_result().is_some() {
-            "the answers of its chat model"
+            LostState::ChatAnswers
         } else {
-            "its embeddings"
+            LostState::Embeddings
         })
     }
 
@@ -224,8 +225,8 @@ impl OperatorDescription for HistoryNode {
         visit(PlanIdMut::Table(&mut self.state));
     }
 
-    fn irrecoverable_state(&self) -> Option<&'static str> {
-        Some("the earlier versions in its history()")
+    fn irrecoverable_state(&self) -> Option<LostState> {
+        Some(LostState::History)
     }
 
     fn takes_retractions(&self) -> bool {

@@ -3,6 +3,7 @@
 use super::OperatorDescription;
 use super::TimeBound;
 use super::ids::PlanIdMut;
+use crate::LostState;
 use crate::catalog::ConnectorSpec;
 use crate::codec::since;
 use arrow::datatypes::{DataType, Field, Schema};
@@ -89,9 +90,6 @@ impl SinkLog {
     }
 }
 
-/// The state of a sink that a rebuild loses, in words.
-pub const SINK_POSITION: &str = "its record of what it has delivered";
-
 impl OperatorDescription for SinkNode {
     fn name(&self) -> &'static str {
         "Sink"
@@ -113,8 +111,8 @@ impl OperatorDescription for SinkNode {
         Some("bounded by delivery")
     }
 
-    fn irrecoverable_state(&self) -> Option<&'static str> {
-        self.log.as_ref().map(|_| SINK_POSITION)
+    fn irrecoverable_state(&self) -> Option<LostState> {
+        self.log.as_ref().map(|_| LostState::SinkPosition)
     }
 
     fn takes_retractions(&self) -> bool {

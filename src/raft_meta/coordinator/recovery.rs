@@ -8,6 +8,7 @@ use super::{BarrierCoordinator, MetaReply, ReplyTicket, shutting_down};
 use crate::command::MetaChange;
 use crate::placement;
 use eddyline_protocol::JobStatus;
+use eddyline_types::ErrorCause;
 use eddyline_types::{Error, JobId, SqlState};
 use std::collections::BTreeSet;
 
@@ -67,5 +68,5 @@ impl BarrierCoordinator {
 /// The error for a request that needs a quarantined job.
 pub(super) fn quarantined(message: &str, reason: &str) -> Error {
     let error = Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message).with_detail(reason);
-    error.with_hint("Fix the cause, then run RECOVER.")
+    error.with_hint("Fix the cause, then run RECOVER.").with_cause(ErrorCause::Quarantined)
 }

@@ -62,7 +62,7 @@ impl RaftLogFiles {
         let moved = read_or_refuse(path, || {
             match files.transact(|log, _| insert_entries(log, &entries)) {
                 Err(redb::Error::Io(e)) => Ok(Err(e)),
-                other => other.map(Ok).map_err(|e| e.to_string()),
+                other => other.map(Ok).map_err(damage),
             }
         })?;
         moved.map_err(|e| {
@@ -73,24 +73,23 @@ impl RaftLogFiles {
     }
 
     /// Checks the format, and reads the entries that a crash left in the write-ahead log.
-    fn unmoved_entries(&self) -> std::result::Result<EncodedEntries, String> {
-        let entries = match read_meta(&self.db, FORMAT).map_err(|e| e.to_string())?.as_deref() {
+    fn unmoved_entries(&self) -> Result<EncodedEntries> {
+        let entries = match read_meta(&self.db, FORMAT).map_err(damage)?.as_deref() {
             None | Some(FORMAT_WITHOUT_WAL) => Vec::new(),
             Some(FORMAT_WITH_WAL) => {
                 let pass: WalPass =
                     codec::decode(&read_checked(&self.db, WAL)?.unwrap_or_default())
-                        .map_err(|e| format!("{WAL}: {e}"))?;
-                pass.read(&self.wal_path)
-                    .map_err(|e| format!("{}: {e}", self.wal_path.display()))?
+                        .map_err(|e| e.context(WAL))?;
+                pass.read(&self.wal_path).map_err(|e| damage(e).context(self.wal_path.display()))?
             }
             Some(v) if v.starts_with(b"eddyline-meta-") => {
-                return Err(format!("it {} ({})", codec::NEWER, String::from_utf8_lossy(v)));
+                return Err(codec::newer("it", String::from_utf8_lossy(v)));
             }
             Some(v) => {
-                return Err(format!(
+                return Err(damage(format!(
                     "format {:?} is not known to this program",
                     String::from_utf8_lossy(v)
-                ));
+                )));
             }
         };
         Ok(entries)
@@ -167,13 +166,14 @@ impl RaftLogFiles {
     }
 }
 
+fn damage(reason: impl std::fmt::Display) -> Error {
+    Error::corruption(reason.to_string())
+}
+
 /// Reports an error, or a panic of redb, as an unreadable file.
-fn read_or_refuse<T>(
-    path: &Path,
-    read: impl FnOnce() -> std::result::Result<T, String>,
-) -> Result<T> {
+fn read_or_refuse<T>(path: &Path, read: impl FnOnce() -> Result<T>) -> Result<T> {
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(read))
-        .unwrap_or_else(|_| Err("it cannot be read".to_owned()))
+        .unwrap_or_else(|_| Err(damage("it cannot be read")))
         .map_err(|e| codec::unreadable(format_args!("meta file {}", path.display()), e))
 }
 
@@ -190,13 +190,13 @@ fn read_meta(db: &Database, key: &str) -> std::result::Result<Option<Vec<u8>>, r
     }
 }
 
-fn read_checked(db: &Database, key: &str) -> std::result::Result<Option<Vec<u8>>, String> {
+fn read_checked(db: &Database, key: &str) -> Result<Option<Vec<u8>>> {
     let verify = |value: Vec<u8>| {
         verify_checksum(&value)
             .map(<[u8]>::to_vec)
-            .ok_or_else(|| format!("{key} has a wrong checksum"))
+            .ok_or_else(|| damage(format!("{key} has a wrong checksum")))
     };
-    read_meta(db, key).map_err(|e| e.to_string())?.map(verify).transpose()
+    read_meta(db, key).map_err(damage)?.map(verify).transpose()
 }
 
 fn open_database(path: &Path) -> Result<Database> {
@@ -226,39 +226,41 @@ fn open_database(path: &Path) -> Result<Database> {
     }
 }
 
-/// Loads the whole file; errors are user-facing messages.
-fn load(db: &Database) -> std::result::Result<(RaftLogCache, Option<Vec<u8>>), String> {
-    let text = |e: redb::Error| e.to_string();
-    let txn = db.begin_read().map_err(|e| e.to_string())?;
+/// Loads the whole file.
+fn load(db: &Database) -> Result<(RaftLogCache, Option<Vec<u8>>)> {
+    let txn = db.begin_read().map_err(damage)?;
     let get = |key: &str| read_checked(db, key);
     let mut cached = RaftLogCache::default();
     if let Some(bytes) = get(VOTE)? {
-        cached.vote = Some(codec::decode(&bytes).map_err(|e| format!("vote: {e}"))?);
+        cached.vote = Some(codec::decode(&bytes).map_err(|e| e.context("vote"))?);
     }
     if let Some(bytes) = get(PURGED)? {
-        cached.purged = Some(codec::decode(&bytes).map_err(|e| format!("purged: {e}"))?);
+        cached.purged = Some(codec::decode(&bytes).map_err(|e| e.context("purged"))?);
     }
     let snapshot = get(SNAPSHOT)?;
-    let log = txn.open_table(LOG).map_err(|e| text(e.into()))?;
+    let log = txn.open_table(LOG).map_err(damage)?;
     let mut expected = None;
-    for item in log.iter().map_err(|e| text(e.into()))? {
-        let (index, value) = item.map_err(|e| text(e.into()))?;
+    for item in log.iter().map_err(damage)? {
+        let (index, value) = item.map_err(damage)?;
         let index = index.value();
         if expected.is_some_and(|e| e != index) {
-            return Err(format!("log entry {} is missing", expected.unwrap_or_default()));
+            return Err(damage(format!("log entry {} is missing", expected.unwrap_or_default())));
         }
         let bytes = verify_checksum(value.value())
-            .ok_or_else(|| format!("log entry {index} has a wrong checksum"))?;
+            .ok_or_else(|| damage(format!("log entry {index} has a wrong checksum")))?;
         let entry: LogEntry =
-            codec::decode(bytes).map_err(|e| format!("log entry {index}: {e}"))?;
+            codec::decode(bytes).map_err(|e| e.context(format_args!("log entry {index}")))?;
         if entry.log_id.index != index {
-            return Err(format!("log entry {index} says that it is {}", entry.log_id.index));
+            return Err(damage(format!(
+                "log entry {index} says that it is {}",
+                entry.log_id.index
+            )));
         }
         // Refuse a newer release's log before anything is appended to it.
         if let openraft::EntryPayload::Normal(command) = &entry.payload
             && let Err(error) = crate::command::MetaCommand::decode(&command.0)
         {
-            return Err(format!("log entry {index}: {error}"));
+            return Err(error.context(format_args!("log entry {index}")));
         }
         cached.entries.insert(index, entry);
         expected = Some(index + 1);

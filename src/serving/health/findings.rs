@@ -3,7 +3,7 @@
 use super::reason::{self, HealthReason};
 use crate::system::cdc::cdc_source_row;
 use crate::system::{BarrierRow, DomainRow, ShardRow, SystemState, is_paused};
-use eddyline_protocol::delay::{BUDGET_EXHAUSTED, DelayStage, StageDelay};
+use eddyline_protocol::delay::{DelayStage, StageDelay};
 use eddyline_protocol::fault::RelationFault;
 use eddyline_protocol::{Catalog, Frontiers, JobStatus, StoreVersion};
 use eddyline_types::{DomainId, Epoch, JobId, ObjectId, TableId};
@@ -167,8 +167,8 @@ impl OwnFindings {
                 DelayStage::Model => {
                     let outage =
                         delay.blocked_since_ms.and_then(|_| stats.get(&delay.job)?.outage.as_ref());
-                    let is_budget =
-                        outage.is_some_and(|outage| outage.starts_with(BUDGET_EXHAUSTED));
+                    let is_budget = outage.is_some()
+                        && stats.get(&delay.job).is_some_and(|job| job.is_over_budget);
                     (
                         reason::MODEL_SLOW,
                         if is_budget { reason::MODEL_BUDGET } else { reason::MODEL_DOWN },

@@ -11,6 +11,7 @@ use eddyline_protocol::Relation;
 use eddyline_protocol::constraint::{CheckConstraint, ForeignKey};
 use eddyline_protocol::database::split_schema;
 use eddyline_store::Store;
+use eddyline_types::ErrorCause;
 use eddyline_types::sql_types::LEGACY_NUMERIC;
 use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Error, ErrorObject, Result, SqlState};
@@ -79,6 +80,7 @@ pub fn duplicate(table: &Relation, constraint: &str, key: &str) -> Error {
     let message = format!("duplicate key value violates unique constraint \"{constraint}\"");
     violation(SqlState::UNIQUE_VIOLATION, table, constraint, message)
         .with_detail(format!("Key {key} already exists."))
+        .with_cause(ErrorCause::DuplicateKey(key.to_owned()))
 }
 
 /// Rewords a [`duplicate`] error for the statement that adds the constraint.
@@ -91,12 +93,11 @@ pub fn not_unique(error: Error) -> Error {
         "could not create unique index \"{}\"",
         object.constraint.as_deref().unwrap_or_default()
     );
-    let detail = error
-        .detail()
-        .and_then(|detail| detail.strip_suffix("already exists."))
-        .unwrap_or_default();
+    let Some(ErrorCause::DuplicateKey(key)) = error.cause() else {
+        return Error::user(SqlState::UNIQUE_VIOLATION, message).with_object(object.clone());
+    };
     Error::user(SqlState::UNIQUE_VIOLATION, message)
-        .with_detail(format!("{detail}is duplicated."))
+        .with_detail(format!("Key {key} is duplicated."))
         .with_object(object.clone())
 }
 

@@ -8,10 +8,10 @@ use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::control::{DEFINITION_LOCK, LockTarget};
 use eddyline_protocol::{Catalog, FragmentHead, JobStatus, Relation};
 use eddyline_serving::LockGuard;
-use eddyline_serving::write::lock_guard::table_not_running;
 use eddyline_serving::write::locks::STUCK_WRITE_LOCK;
 use eddyline_serving::write::rows::altered;
 use eddyline_sql::statement::DdlStep;
+use eddyline_types::ErrorCause;
 use eddyline_types::{JobId, ObjectId, Result};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -104,7 +104,7 @@ impl DdlRun<'_> {
             {
                 // Nobody can write a table that does not run, and DROP must work on it.
                 Err(error)
-                    if error.message() == table_not_running().message()
+                    if error.is_caused_by(ErrorCause::TableNotRunning)
                         && !read.contains(&table) =>
                 {
                     continue;

@@ -6,6 +6,7 @@ use crate::outcome::Notice;
 use crate::run::admin::CommandOutput;
 use crate::run::run_text;
 use crate::session::Session;
+use eddyline_protocol::LostState;
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::{Catalog, Relation};
 use eddyline_serving::CancelToken;
@@ -28,7 +29,7 @@ struct PlanRow {
     action: &'static str,
     kind: &'static str,
     name: String,
-    lost: Vec<String>,
+    lost: Vec<LostState>,
     reason: String,
     statement: String,
 }
@@ -70,7 +71,7 @@ impl ApplyPlan {
         )
         .with_detail(
             losers()
-                .map(|row| format!("{} would lose {}.", row.name, row.lost.join(" and ")))
+                .map(|row| format!("{} would lose {}.", row.name, LostState::listed(&row.lost)))
                 .collect::<Vec<_>>()
                 .join("\n"),
         )
@@ -96,7 +97,7 @@ impl ApplyPlan {
                 row.action.to_owned(),
                 row.kind.to_owned(),
                 row.name,
-                row.lost.join(" and "),
+                LostState::listed(&row.lost),
                 row.reason,
                 statement,
             ];
@@ -253,7 +254,7 @@ impl<'a> Reconciliation<'a> {
         if step.action != "alter" {
             variables.set("timezone", "UTC")?;
         }
-        let lost = Vec::from_iter(step.loses.map(String::from));
+        let lost = Vec::from_iter(step.loses.map(LostState::Migrated));
         self.execute(PlanRow { lost, ..PlanRow::new(step.action, &object.definition, &step.sql) })
             .await
             .map_err(|error| object.origin.located(error))
@@ -397,7 +398,7 @@ impl<'a> Reconciliation<'a> {
         let Some(relation) = catalog.find_any(&old.schema_name, &old.name) else { return Ok(()) };
         let object = ObjectDefinition::named(relation);
         let lost = if object.kind == "table" {
-            vec!["its rows".to_owned()]
+            vec![LostState::Rows]
         } else {
             irrecoverable_state(&catalog, relation)
         };

@@ -45,7 +45,7 @@ pub(super) struct SqlLiteral<'t> {
 
 impl SqlLiteral<'_> {
     /// The type of a parameter in its place; `None`: the context decides.
-    pub fn hint(&self) -> Option<DataType> {
+    pub fn parameter_type(&self) -> Option<DataType> {
         match self.kind {
             LiteralKind::Integer => Some(DataType::Int32),
             LiteralKind::BigInteger => Some(DataType::Int64),

@@ -171,7 +171,7 @@ impl Session {
                 &format!(" ${} ", at + 1),
             );
         }
-        prepare(&text, &varying.iter().map(|literal| literal.hint()).collect::<Vec<_>>())?
+        prepare(&text, &varying.iter().map(|literal| literal.parameter_type()).collect::<Vec<_>>())?
             .in_place_of(&own)
     }
 }

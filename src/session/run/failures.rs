@@ -6,6 +6,7 @@ use crate::session::Session;
 use eddyline_protocol::RelationKind;
 use eddyline_protocol::visibility::HIDDEN;
 use eddyline_sql::statement::{BoundStatement, DdlStep};
+use eddyline_types::ErrorCause;
 use eddyline_types::{Error, ErrorKind, ObjectId, Result, SqlState};
 use futures::{StreamExt, TryStreamExt};
 
@@ -63,7 +64,7 @@ pub(crate) fn of_verification(
 /// An error for the rollback or quarantine of some relations' jobs, whose reason is the detail.
 pub(crate) fn of_jobs(session: &Session, relations: &[ObjectId], error: Error) -> Error {
     let is_rollback = error.sqlstate() == SqlState::SERIALIZATION_FAILURE;
-    let is_quarantine = error.hint().is_some_and(|hint| hint.contains("RECOVER"));
+    let is_quarantine = error.is_caused_by(ErrorCause::Quarantined);
     let has_reason = error.detail().is_some() && (is_rollback || is_quarantine);
     if has_reason && !session.frontend.may_see_failures(session.user(), relations) {
         error.with_detail(HIDDEN)

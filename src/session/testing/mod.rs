@@ -372,7 +372,7 @@ async fn prepared_statements_follow_the_catalog() {
     let statement = s.parse("SELECT v FROM t WHERE id = $1").expect("a statement").remove(0);
     let prepared = s.prepare(&statement, &[]).await.expect("bound");
     assert_eq!(
-        (prepared.parameters.as_slice(), prepared.kind()),
+        (prepared.parameters.as_slice(), prepared.kind().label()),
         (&[DataType::Int64][..], "lookup")
     );
     for (id, v) in [(42, "x"), (43, "y"), (44, "")] {

@@ -14,6 +14,7 @@ use eddyline_raft_meta::{MetaReply, MetaRequest};
 use eddyline_serving::write::spilled::SpilledChanges;
 use eddyline_serving::write::versions::WrittenRows;
 use eddyline_serving::{CancelToken, LockGuard};
+use eddyline_types::ErrorCause;
 use eddyline_types::chunk::slice_bytes;
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, ObjectId, Result, SqlState};
 use futures::TryStreamExt;
@@ -209,7 +210,7 @@ impl CommitRequest {
         // An open gate is aborted.
         let is_unknown = |error: &Error| {
             error.kind() == ErrorKind::Cancelled
-                && error.hint().is_none()
+                && !error.is_caused_by(ErrorCause::CommitTimeout)
                 && submission.gate.is_none()
         };
         let result = result.map_err(|error| {
@@ -442,7 +443,8 @@ pub(super) async fn within_commit_timeout<T>(
         ))
         .with_hint(
             "It may still be committed. eddy_catalog.barriers shows what the checkpoints wait for.",
-        ))
+        )
+        .with_cause(ErrorCause::CommitTimeout))
     })
 }
 

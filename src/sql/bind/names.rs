@@ -5,6 +5,7 @@ use datafusion::logical_expr::{ScalarUDF, TableSource};
 use eddyline_expr::registry;
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{Relation, RelationKind};
+use eddyline_types::ErrorCause;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{Ident, ObjectName, Spanned};
 use std::sync::Arc;
@@ -117,7 +118,8 @@ impl Binder<'_> {
             None => name.name.clone(),
         };
         let error =
-            Error::user(SqlState::UNDEFINED_TABLE, format!("relation \"{shown}\" does not exist"));
+            Error::user(SqlState::UNDEFINED_TABLE, format!("relation \"{shown}\" does not exist"))
+                .with_cause(ErrorCause::UnknownRelation(shown));
         let candidates = self.context.catalog.relations.values().map(|r| r.name.as_str());
         match output::nearest(&name.name, candidates) {
             Some(near) => error.with_hint(format!("Perhaps you meant \"{near}\".")),

@@ -113,6 +113,12 @@ impl ParsedStatement {
             .collect()
     }
 
+    /// Whether a view was created WITH NO DATA.
+    pub fn has_no_data(view: &Relation) -> bool {
+        let parsed = parse(&view.definition).unwrap_or_default();
+        matches!(parsed.as_slice(), [ParsedStatement { tree: StatementTree::CreateView(tree), .. }] if tree.has_no_data)
+    }
+
     /// The `freshness` of a view.
     pub fn freshness_target(view: &Relation) -> Option<Duration> {
         ViewOptions::of(view).freshness

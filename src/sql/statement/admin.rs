@@ -1,6 +1,7 @@
 //! Administrative commands: statements that need no plan. Each has its syntax, privileges, tag and
 //! columns here, and one arm in the session.
 
+use super::StatementKind;
 use crate::bind::Binder;
 use crate::bind::privileges::{check_owner_if_exists, superuser_required};
 use crate::deploy::ApplyRequest;
@@ -101,21 +102,25 @@ impl AdminCommand {
         }
     }
 
-    /// Its tag, metric label and result columns.
+    /// Its tag, kind and result columns.
     pub fn description(&self) -> CommandDescription {
         let (tag, kind, columns): (_, _, &[&str]) = match self {
-            Self::Flush => ("FLUSH", "flush", &[]),
-            Self::CancelJobs(_) => ("CANCEL JOBS", "drop", &[]),
-            Self::Wait => ("WAIT", "flush", &[]),
-            Self::Recover => ("RECOVER", "flush", &[]),
-            Self::BackUp(_) => ("BACKUP", "store", &["backup", "objects", "bytes"]),
-            Self::DropBackup(_) | Self::Node(_) => ("ALTER SYSTEM", "store", &[]),
-            Self::VerifyStore => ("VERIFY", "store", &["object", "table_id", "problem"]),
-            Self::Compact => ("VACUUM", "store", &[]),
-            Self::ShowDefinitions => ("SHOW", "show", &["statement"]),
-            Self::Apply(_) => {
-                ("APPLY", "create", &["action", "kind", "name", "loses", "reason", "statement"])
+            Self::Flush => ("FLUSH", StatementKind::Flush, &[]),
+            Self::CancelJobs(_) => ("CANCEL JOBS", StatementKind::Drop, &[]),
+            Self::Wait => ("WAIT", StatementKind::Flush, &[]),
+            Self::Recover => ("RECOVER", StatementKind::Flush, &[]),
+            Self::BackUp(_) => ("BACKUP", StatementKind::Store, &["backup", "objects", "bytes"]),
+            Self::DropBackup(_) | Self::Node(_) => ("ALTER SYSTEM", StatementKind::Store, &[]),
+            Self::VerifyStore => {
+                ("VERIFY", StatementKind::Store, &["object", "table_id", "problem"])
             }
+            Self::Compact => ("VACUUM", StatementKind::Store, &[]),
+            Self::ShowDefinitions => ("SHOW", StatementKind::Show, &["statement"]),
+            Self::Apply(_) => (
+                "APPLY",
+                StatementKind::Create,
+                &["action", "kind", "name", "loses", "reason", "statement"],
+            ),
         };
         CommandDescription { tag, kind, columns }
     }
@@ -124,8 +129,7 @@ impl AdminCommand {
 /// What clients and metrics see of a command.
 pub struct CommandDescription {
     pub tag: &'static str,
-    /// The label in statement metrics.
-    pub kind: &'static str,
+    pub kind: StatementKind,
     /// The result's columns, all of type text.
     pub columns: &'static [&'static str],
 }

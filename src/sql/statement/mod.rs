@@ -8,6 +8,7 @@ mod admin;
 mod copy;
 mod ddl;
 mod discovery;
+mod kind;
 mod transaction;
 
 pub use admin::{AdminCommand, CommandDescription};
@@ -18,6 +19,7 @@ pub use ddl::{
 };
 pub use discovery::DiscoveredSchema;
 pub use eddyline_protocol::control::DmlKind;
+pub use kind::StatementKind;
 pub use transaction::{
     IsolationLevel, SavepointKind, TableLock, TransactionModes, TransactionStatement,
 };

@@ -490,6 +490,8 @@ fn head(head: &FragmentHead, catalog: &Catalog) -> String {
 fn direct(plan: Option<&eddyline_expr::direct::DirectPlan>, lines: &mut Vec<String>) {
     if let Some(plan) = plan {
         lines.extend([String::new(), "Direct plan:".to_owned()]);
-        lines.extend(plan.lines.iter().map(|line| format!("  {line}")));
+        lines.extend(
+            plan.steps.iter().map(|(depth, step)| format!("{}{step}", "  ".repeat(depth + 1))),
+        );
     }
 }

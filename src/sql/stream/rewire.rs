@@ -5,6 +5,7 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::Expr as Logical;
 use eddyline_expr::encode::{column_name, decode, encode_positional};
 use eddyline_expr::walk::WalkTree;
+use eddyline_protocol::LostState;
 use eddyline_protocol::plan::{IndexJoinTable, TemporalJoinNode};
 use eddyline_protocol::{
     Catalog, Dispatch, Edge, EdgeFrom, Fragment, FragmentGraph, FragmentHead, OperatorKind,
@@ -349,8 +350,8 @@ pub fn has_same_state(running: &FragmentGraph, new: &FragmentGraph) -> bool {
     layout(running) == layout(new)
 }
 
-/// The state of a relation's job that a rebuild cannot compute again, in words.
-pub fn irrecoverable_state(catalog: &Catalog, relation: &Relation) -> Vec<String> {
+/// The state of a relation's job that a rebuild cannot compute again.
+pub fn irrecoverable_state(catalog: &Catalog, relation: &Relation) -> Vec<LostState> {
     let is_derived = matches!(relation.kind, RelationKind::MaterializedView | RelationKind::Sink);
     let Some(job) = catalog
         .jobs
@@ -361,29 +362,24 @@ pub fn irrecoverable_state(catalog: &Catalog, relation: &Relation) -> Vec<String
     };
     let of_head = |fragment: &Fragment| match &fragment.head {
         FragmentHead::Source { spec, .. } if spec.retracts() => None,
-        FragmentHead::Source { relation, .. } => Some(format!(
-            "what it has read from source \"{}\"",
-            catalog.relations.get(relation)?.name
-        )),
+        FragmentHead::Source { relation, .. } => {
+            Some(LostState::SourceRows(catalog.relations.get(relation)?.name.clone()))
+        }
         FragmentHead::Backfill { upstream, .. } => {
             let table = catalog
                 .relations
                 .get(upstream)
                 .filter(|table| table.time.retention_seconds.is_some())?;
-            Some(format!("the rows that have expired from \"{}\"", table.name))
+            Some(LostState::ExpiredRows(table.name.clone()))
         }
-        FragmentHead::TemporalJoin(_) => {
-            Some("the values that its temporal join has looked up".to_owned())
-        }
+        FragmentHead::TemporalJoin(_) => Some(LostState::LookedUpValues),
         _ => None,
     };
-    let of_operator =
-        |kind: &OperatorKind| kind.description().irrecoverable_state().map(str::to_owned);
-    Vec::from_iter(BTreeSet::from_iter(
-        job.graph
-            .fragments
-            .iter()
-            .filter_map(of_head)
-            .chain(job.graph.operators().filter_map(of_operator)),
-    ))
+    let of_operators =
+        job.graph.operators().filter_map(|kind| kind.description().irrecoverable_state());
+    let mut lost =
+        Vec::from_iter(job.graph.fragments.iter().filter_map(of_head).chain(of_operators));
+    lost.sort_by_cached_key(ToString::to_string);
+    lost.dedup();
+    lost
 }

@@ -12,6 +12,7 @@ use eddyline_env::clock;
 use eddyline_objects::ObjectStorage;
 use eddyline_protocol::fence::{SST_FOLDER, SstOrigin};
 use eddyline_protocol::{StoreVersion, codec};
+use eddyline_types::ErrorCause;
 use eddyline_types::time_parse::parse_timestamp;
 use eddyline_types::time_zone::Zone;
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
@@ -189,7 +190,7 @@ pub async fn read(objects: &ObjectStorage, target: &str) -> Result<(Backup, u64)
             Err(error)
                 if info.is_automatic
                     && error.kind() == ErrorKind::Corruption
-                    && !error.message().contains(codec::NEWER) =>
+                    && !error.is_caused_by(ErrorCause::NewerFormat) =>
             {
                 tracing::warn!(backup = info.name, %error, "skipping an unusable backup");
                 first_error.get_or_insert(error);

@@ -4,6 +4,7 @@
 //! allocation.
 
 use super::zone_map::ZoneMap;
+use eddyline_types::Error;
 use eddyline_types::{Epoch, TableId};
 
 /// The last eight bytes of a file.
@@ -108,23 +109,24 @@ pub(crate) fn encode_footer(sections: &[SectionEntry], version: u32) -> Vec<u8> 
     out
 }
 
-/// Reads the tail: length and checksum of the footer. The error says what is wrong.
-pub(crate) fn decode_tail(tail: &[u8]) -> Result<(u32, u32), String> {
+/// Reads the tail: length and checksum of the footer.
+pub(crate) fn decode_tail(tail: &[u8]) -> Result<(u32, u32), Error> {
     let mut reader = SstByteReader { bytes: tail };
-    let (len, sum, version) = (reader.u32()?, reader.u32()?, reader.u32()?);
+    let mut next = || reader.u32().map_err(Error::corruption);
+    let len = next()?;
+    let sum = next()?;
+    let version = next()?;
     if reader.bytes != MAGIC {
-        return Err("the magic bytes at its end are missing".into());
+        return Err(Error::corruption("the magic bytes at its end are missing"));
     }
     if version > VERSION {
-        return Err(format!(
-            "it {} (format version {version}; this release reads {VERSION})",
-            eddyline_protocol::codec::NEWER
-        ));
+        let versions = format!("format version {version}; this release reads {VERSION}");
+        return Err(eddyline_protocol::codec::newer("it", versions));
     }
     if version == 0 {
-        return Err(format!(
+        return Err(Error::corruption(format!(
             "format version {version} is not known (this program reads {VERSION})"
-        ));
+        )));
     }
     Ok((len, sum))
 }
@@ -338,6 +340,6 @@ mod tests {
         let mut bytes = encode_footer(&[], VERSION);
         let at = bytes.len() - 12;
         bytes[at] = 77;
-        assert!(decode_tail(&bytes[bytes.len() - TAIL..]).unwrap_err().contains("77"));
+        assert!(decode_tail(&bytes[bytes.len() - TAIL..]).unwrap_err().message().contains("77"));
     }
 }

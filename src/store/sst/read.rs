@@ -233,14 +233,12 @@ impl SstFile {
     }
 
     pub(crate) fn corrupt(&self, what: impl std::fmt::Display) -> Error {
-        let error = eddyline_protocol::codec::unreadable(
-            format_args!("object \"{}\"", self.info.object),
-            what,
-        );
-        if error.hint().is_some() {
-            return error;
-        }
-        error.with_hint(
+        self.unreadable(Error::corruption(what.to_string()))
+    }
+
+    fn unreadable(&self, reason: Error) -> Error {
+        let object = format_args!("object \"{}\"", self.info.object);
+        eddyline_protocol::codec::unreadable(object, reason).or_hint(
             "Restore the object from a copy; `eddyline ctl store verify` lists all that are \
              damaged.",
         )
@@ -396,7 +394,7 @@ impl SstFile {
         let (rest, tail) = end
             .split_at_checked(end.len().wrapping_sub(TAIL))
             .ok_or_else(|| self.corrupt("it is too short"))?;
-        let (len, sum) = decode_tail(tail).map_err(|e| self.corrupt(e))?;
+        let (len, sum) = decode_tail(tail).map_err(|e| self.unreadable(e))?;
         let start = (size - TAIL as u64)
             .checked_sub(len.into())
             .ok_or_else(|| self.corrupt("its footer is longer than the file"))?;

@@ -118,7 +118,11 @@ fn prepare(
         }
         PartInput::LastRelease => (
             "TESTED_PREVIOUS_PROGRAM",
-            report.phase("last release", |_| previous::server(&target))?,
+            report.phase("last release", |_| previous::server(&target, previous::LAST_RELEASE))?,
+        ),
+        PartInput::ReleaseCabf067 => (
+            "TESTED_CABF067_PROGRAM",
+            report.phase("release cabf067", |_| previous::server(&target, "cabf067"))?,
         ),
     };
     Ok((variable, path.display().to_string()))

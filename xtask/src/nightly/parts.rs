@@ -30,6 +30,7 @@ struct PartTable {
 pub(super) enum PartInput {
     Packages,
     LastRelease,
+    ReleaseCabf067,
 }
 
 #[derive(Clone, Debug, PartialEq)]

@@ -5,6 +5,7 @@ use super::spool::PacketSpool;
 pub(crate) use super::upstream::{SourceColumn, StoragePart, UpstreamTable};
 use crate::database::{OwnedTask, TableName};
 use async_trait::async_trait;
+use eddyline_types::ErrorCause;
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -24,8 +25,7 @@ const TRANSACTION_BYTES: usize = 1024;
 pub(crate) fn gap(reason: impl Display) -> Error {
     Error::user(GAP, format!("changes are lost: {reason}")).with_hint(
         "ALTER SOURCE ... RESNAPSHOT copies all its tables again, and ALTER TABLE ... RESNAPSHOT \
-         one of them.",
-    )
+         one of them.").with_cause(ErrorCause::NeedsResnapshot)
 }
 
 /// The error for a log that has other commits before our position than those that were read.

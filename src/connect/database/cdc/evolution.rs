@@ -9,6 +9,7 @@ use super::table::{CdcTable, SCHEMA_CHANGE, SnapshotPhase};
 use crate::with_hint;
 use eddyline_env::clock;
 use eddyline_formats::changes::{constant_name, header, positional_name};
+use eddyline_types::ErrorCause;
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use std::sync::Arc;
 use std::time::Duration;
@@ -198,7 +199,8 @@ impl<S> CdcTable<S> {
                     "table {} has changed at the source, and the copy needs {}",
                     self.name, rewrite.actions
                 ))
-                .with_hint("ALTER TABLE ... RESNAPSHOT does that, and copies it again."),
+                .with_hint("ALTER TABLE ... RESNAPSHOT does that, and copies it again.")
+                .with_cause(ErrorCause::NeedsResnapshot),
             ),
             rewrite if self.mode.is_staged => self.migration = rewrite,
             rewrite => {
@@ -254,10 +256,14 @@ impl<S> CdcTable<S> {
             // The source may have changed again meanwhile.
             self.restart();
         } else {
-            self.make_stale(&Error::unavailable(message).with_hint(format!(
-                "{} Then run ALTER TABLE ... RESNAPSHOT.",
-                error.hint().unwrap_or("Remove the cause.")
-            )));
+            self.make_stale(
+                &Error::unavailable(message).with_cause(ErrorCause::NeedsResnapshot).with_hint(
+                    format!(
+                        "{} Then run ALTER TABLE ... RESNAPSHOT.",
+                        error.hint().unwrap_or("Remove the cause.")
+                    ),
+                ),
+            );
         }
         self.plan();
     }

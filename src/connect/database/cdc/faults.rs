@@ -24,10 +24,9 @@ impl<D: CdcDatabase> CdcReader<D> {
     /// Reports an error and backs off. After a gap, starts a new log if no table depends on the old
     /// one or the user requests it.
     pub(super) async fn recover(&mut self, error: Error, wait: Duration) -> Result<()> {
-        let is_poison = POISON.iter().any(|code| error.sqlstate().0.starts_with(code))
-            && error.hint().is_none();
+        let is_poison = POISON.iter().any(|code| error.sqlstate().0.starts_with(code));
         let error = if is_poison {
-            error.with_hint(
+            error.or_hint(
                 "If this persists, ALTER SOURCE ... RESNAPSHOT continues at the end of the log.",
             )
         } else {

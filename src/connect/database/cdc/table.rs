@@ -11,6 +11,7 @@ use crate::{Offsets, with_hint};
 use eddyline_env::clock;
 use eddyline_protocol::cdc::{CdcEnvelope, CdcTablePhase, CdcTableStatus};
 use eddyline_protocol::{ConnectorSpec, Relation};
+use eddyline_types::ErrorCause;
 use eddyline_types::{Error, Result};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -309,16 +310,20 @@ impl<S> CdcTable<S> {
             error = crate::redact::for_log(reason),
             "a captured table is stale"
         );
-        let reason = format!("{}.", with_hint(reason).trim_end_matches('.'));
-        let remedy = if reason.contains("RESNAPSHOT") {
+        let remedy = if reason.is_caused_by(ErrorCause::NeedsResnapshot) {
             ""
         } else {
             " ALTER TABLE ... RESNAPSHOT copies it again."
         };
-        (self.state.phase, self.state.follows, self.state.is_requested) =
-            (SnapshotPhase::Stale(format!("{reason}{remedy}")), false, false);
-        (self.is_dirty, self.last_error, self.migration, self.state.may_recover) =
-            (true, None, None, false);
+        let reason = with_hint(reason);
+        self.state.phase =
+            SnapshotPhase::Stale(format!("{}.{remedy}", reason.trim_end_matches('.')));
+        self.state.follows = false;
+        self.state.is_requested = false;
+        self.state.may_recover = false;
+        self.is_dirty = true;
+        self.last_error = None;
+        self.migration = None;
     }
 
     /// Handles a log event that cannot be applied as row changes.
@@ -328,7 +333,8 @@ impl<S> CdcTable<S> {
             TableInvalidation::Changed(reason) if self.options.has_events && self.state.follows => {
                 self.make_stale(
                     &Error::unavailable(format!("events are missing after {reason}"))
-                        .with_hint("ALTER TABLE ... RESNAPSHOT continues without them."),
+                        .with_hint("ALTER TABLE ... RESNAPSHOT continues without them.")
+                        .with_cause(ErrorCause::NeedsResnapshot),
                 );
             }
             TableInvalidation::Changed(reason) => self.suspend(reason),

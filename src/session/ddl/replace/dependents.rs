@@ -2,6 +2,7 @@
 
 use crate::prepared::BindEnvironment;
 use crate::session::{Session, SessionStatement};
+use eddyline_protocol::LostState;
 use eddyline_protocol::catalog::{BoundInput, CatalogChange};
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::replacement::InputDifference;
@@ -137,12 +138,12 @@ impl ReplacementCatalogs {
     }
 
     /// What a subscription loses. Its cursors then fail, so no reader gets wrong rows.
-    pub fn lost_changes(&self, relation: &Relation) -> Vec<String> {
+    pub fn lost_changes(&self, relation: &Relation) -> Vec<LostState> {
         let pair =
             relation.subscription.as_ref().and_then(|subscription| self.pair(subscription.of));
         Vec::from_iter(
             pair.filter(|(old, new)| !old.feed_continues_in(new))
-                .map(|_| "the changes that it has retained".to_owned()),
+                .map(|_| LostState::RetainedChanges),
         )
     }
 

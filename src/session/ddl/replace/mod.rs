@@ -16,12 +16,13 @@ use crate::prepared::BindEnvironment;
 use crate::session::{Session, SessionStatement};
 use crate::write::constraints;
 use dependents::{KeepOutcome, ReplacementCatalogs, created};
+use eddyline_protocol::LostState;
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::plan::SINK_POSITION;
 use eddyline_protocol::replacement::PendingReplacement;
 use eddyline_protocol::{Relation, RelationKind};
 use eddyline_serving::CancelToken;
 use eddyline_sql::rewire::{RewireObstacle, irrecoverable_state};
+use eddyline_sql::statement::ParsedStatement;
 use eddyline_sql::statement::{
     CreateRelation, DdlStatement, DdlStep, ReplaceRelations, ReplacementDefinition,
 };
@@ -47,7 +48,7 @@ pub(crate) struct ObjectEffect {
     /// Why it is rebuilt.
     pub reason: String,
     /// State that starts anew.
-    pub lost: Vec<String>,
+    pub lost: Vec<LostState>,
 }
 
 impl ObjectEffect {
@@ -70,7 +71,7 @@ impl ObjectEffect {
                 if self.action == ObjectAction::Keep { "loses" } else { "starts anew, without" };
             return Some(Notice::warning(
                 "01000",
-                format!("{object} {verb} {}", self.lost.join(" and ")),
+                format!("{object} {verb} {}", LostState::listed(&self.lost)),
             ));
         }
         let is_noteworthy =
@@ -101,12 +102,12 @@ fn check_losses(effects: &[ObjectEffect]) -> Result<()> {
         return Ok(());
     }
     let line = |of: &ObjectEffect| match of.action {
-        ObjectAction::Keep => format!("{} would lose {}.", of.name, of.lost.join(" and ")),
+        ObjectAction::Keep => format!("{} would lose {}.", of.name, LostState::listed(&of.lost)),
         _ => format!(
             "{} must be rebuilt because {}, and would lose {}.",
             of.name,
             of.reason,
-            of.lost.join(" and ")
+            LostState::listed(&of.lost)
         ),
     };
     Err(Error::user(
@@ -249,7 +250,7 @@ impl DdlRun<'_> {
             }
             self.excuse_losses(&swap, old, &mut effect.lost).await?;
             // A dependent that loses its position anyway needs `allow_state_loss` instead.
-            let keeps_position = effect.lost.iter().all(|lost| lost != SINK_POSITION);
+            let keeps_position = !effect.lost.contains(&LostState::SinkPosition);
             let must_drain = self.resends_upserts && (!is_dependent || keeps_position);
             swap.effects.push(effect);
             if !is_dry_run {
@@ -310,7 +311,7 @@ impl DdlRun<'_> {
         }
         let mut lost = swap.catalogs.lost_changes(old);
         if swap.repeating.contains(&old.id) {
-            lost.push("the results of its temporal join for rows that change".to_owned());
+            lost.push(LostState::RepeatedLookups);
         }
         swap.effects.push(ObjectEffect { lost, ..ObjectEffect::new(ObjectAction::Keep, old) });
         swap.rewired.extend(swap.catalogs.add_kept(kept));
@@ -322,12 +323,12 @@ impl DdlRun<'_> {
         &mut self,
         swap: &PendingSwap,
         old: &Relation,
-        lost: &mut Vec<String>,
+        lost: &mut Vec<LostState>,
     ) -> Result<()> {
         // A script of pg_dump creates its views, loads the rows, and only then adds primary
         // keys.
         if !self.session.variables.is_on("check_function_bodies")
-            && old.definition.ends_with("WITH NO DATA")
+            && ParsedStatement::has_no_data(old)
         {
             lost.clear();
         }
@@ -335,7 +336,7 @@ impl DdlRun<'_> {
             && !swap.pairs.is_empty()
             && resend::keeps_keys(self.session, &swap.catalogs, old, self.cancel).await?
         {
-            lost.retain(|lost| lost != SINK_POSITION);
+            lost.retain(|lost| *lost != LostState::SinkPosition);
         }
         Ok(())
     }

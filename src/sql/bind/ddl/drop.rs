@@ -55,10 +55,7 @@ pub(crate) fn bind_drop(
                     state,
                     format!("{} \"{}\" does not exist", kind.name(), qualified.name),
                 );
-                return Err(at(match known.hint() {
-                    Some(hint) => error.with_hint(hint),
-                    None => error,
-                }));
+                return Err(at(error.with_hint_of(&known)));
             }
         }
     }

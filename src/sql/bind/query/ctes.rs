@@ -15,6 +15,7 @@ use datafusion::datasource::provider_as_source;
 use datafusion::logical_expr::{LogicalPlan, RecursiveQuery};
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::walk::WalkTree;
+use eddyline_types::ErrorCause;
 use eddyline_types::numeric::{NUMERIC, NumberType};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, SetExpr, SetOperator, SetQuantifier};
@@ -38,8 +39,7 @@ fn invalid_recursion(message: String) -> Error {
 
 /// Explains why a recursive query's own name was not found.
 fn misplaced(error: Error, name: &str, fault: &str) -> Error {
-    let is_own = error.sqlstate() == SqlState::UNDEFINED_TABLE
-        && error.message() == format!("relation \"{name}\" does not exist");
+    let is_own = error.is_caused_by(ErrorCause::UnknownRelation(name.to_owned()));
     if is_own { invalid_recursion(format!("recursive query \"{name}\" {fault}")) } else { error }
 }
 

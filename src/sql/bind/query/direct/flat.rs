@@ -9,6 +9,7 @@ use datafusion::logical_expr::expr::SetQuantifier;
 use datafusion::logical_expr::utils::split_conjunction_owned;
 use datafusion::logical_expr::{Expr, Join, LogicalPlan, SortExpr, lit};
 use eddyline_expr::bound::{RelationSource, SECURITY_BARRIER};
+use eddyline_expr::direct::DirectStep;
 use eddyline_expr::direct::{DirectNode, SubqueryTest};
 use eddyline_expr::registry::CELL;
 use eddyline_expr::walk::WalkTree;
@@ -262,7 +263,7 @@ impl<'p, 'c: 'p> BlockFlattener<'_, 'c, 'p> {
         {
             return None;
         }
-        self.planner.explain(self.scope, "Subquery");
+        self.planner.explain(self.scope, DirectStep::Operator("Subquery"));
         let is_exists = matches!(test, SubqueryTest::Exists);
         let mut query = self.planner.flatten(
             plan,

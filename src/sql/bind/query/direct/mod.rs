@@ -18,6 +18,7 @@ use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::expr::Placeholder;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use eddyline_expr::bound::RelationSource;
+use eddyline_expr::direct::DirectStep;
 use eddyline_expr::direct::{DirectNode, DirectPlan};
 use eddyline_protocol::Catalog;
 use eddyline_types::ObjectId;
@@ -49,8 +50,8 @@ pub(crate) fn plan(
     };
     let scope = ParameterScope { types: parameters.to_vec(), outer: Vec::new(), depth: 0 };
     let root = planner.block(plan, &scope, &plans::columns(plan), &[])?;
-    let PlanSummary { scanned, uses_vector_index, lines, cost: _ } = planner.summary;
-    Some(Arc::new(DirectPlan { root, scanned, uses_vector_index, lines }))
+    let PlanSummary { scanned, uses_vector_index, steps, cost: _ } = planner.summary;
+    Some(Arc::new(DirectPlan { root, scanned, uses_vector_index, steps }))
 }
 
 struct DirectPlanner<'c> {
@@ -65,7 +66,7 @@ struct DirectPlanner<'c> {
 struct PlanSummary {
     scanned: Vec<ObjectId>,
     uses_vector_index: bool,
-    lines: Vec<String>,
+    steps: Vec<(usize, DirectStep)>,
     /// The sum of the costs of the access paths.
     cost: usize,
 }
@@ -107,7 +108,7 @@ impl DirectPlanner<'_> {
         Some(DirectNode::Select(Box::new(self.select(&query, scope)?)))
     }
 
-    fn explain(&mut self, scope: &ParameterScope, line: &str) {
-        self.summary.lines.push(format!("{}{line}", "  ".repeat(scope.depth)));
+    fn explain(&mut self, scope: &ParameterScope, step: DirectStep) {
+        self.summary.steps.push((scope.depth, step));
     }
 }

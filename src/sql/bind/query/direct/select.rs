@@ -12,6 +12,7 @@ use super::{DirectPlanner, ParameterScope};
 use arrow::compute::SortOptions;
 use datafusion::common::Column;
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
+use eddyline_expr::direct::{AccessPath, DirectStep};
 use eddyline_expr::direct::{
     DirectExpr, DirectJoin, DirectKeyValues, DirectOperand, DirectRead, DirectSelect, DirectSource,
     DirectSubplan, DirectSubquery, KeyAccess, MAX_SCANNED_ROWS, NearestRead, SubqueryTest,
@@ -355,14 +356,18 @@ impl<'q> BlockBuilder<'q> {
             || path.is_reversed.is_some()
             || path.bounds.iter().any(Option::is_some);
         let how = match (key.is_correlated, is_outer, is_range) {
-            (true, true, _) => "Left lookup join",
-            (true, false, _) => "Lookup join",
-            (false, _, true) => "Range scan",
-            (false, _, false) => "Key lookup",
+            (true, true, _) => AccessPath::LeftLookupJoin,
+            (true, false, _) => AccessPath::LookupJoin,
+            (false, _, true) => AccessPath::RangeScan,
+            (false, _, false) => AccessPath::KeyLookup,
         };
         planner.explain(
             self.scope,
-            &format!("{how}: {} by {}", path.relation.name, key_names(table, path, is_range)),
+            DirectStep::Read {
+                path: how,
+                relation: path.relation.name.clone(),
+                by: key_names(table, path, is_range),
+            },
         );
         let read =
             |relation: &Relation| DirectRead { relation: relation.id, columns: columns.to_vec() };
@@ -480,10 +485,7 @@ impl<'q> BlockBuilder<'q> {
                 )
             }
             InputAccess::Nearest(table, index, vector) => {
-                planner.explain(
-                    self.scope,
-                    &format!("Vector index scan: {} by {}", table.name, index.name),
-                );
+                planner.explain(self.scope, index_scan(AccessPath::VectorIndexScan, table, index));
                 planner.summary.uses_vector_index = true;
                 DirectSource::Nearest(
                     read(table),
@@ -491,16 +493,14 @@ impl<'q> BlockBuilder<'q> {
                 )
             }
             InputAccess::Terms(table, path) => {
-                planner.explain(
-                    self.scope,
-                    &format!("GIN index scan: {} by {}", table.name, path.index.name),
-                );
+                planner
+                    .explain(self.scope, index_scan(AccessPath::GinIndexScan, table, path.index));
                 DirectSource::Terms(read(table), self.term_read((input, table), path, &columns)?)
             }
             InputAccess::Scan(table) => {
                 planner.explain(
                     self.scope,
-                    &format!("Scan: {}, if it has at most {MAX_SCANNED_ROWS} rows", table.name),
+                    DirectStep::Scan { relation: table.name.clone(), max_rows: MAX_SCANNED_ROWS },
                 );
                 planner.summary.scanned.push(table.id);
                 DirectSource::Scan(read(table))
@@ -582,11 +582,15 @@ impl<'q> BlockBuilder<'q> {
             .iter()
             .map(|condition| rewritten(condition, &mut inside))
             .collect::<Option<Vec<_>>>()?;
-        planner.explain(self.scope, super::operators::label(plan));
+        planner.explain(self.scope, DirectStep::Operator(super::operators::label(plan)));
         let (node, columns) = planner.operator(plan, &scope, columns, &pushed)?;
         Some((
             DirectSubplan { node: Arc::new(node), arguments: self.compile_all(&arguments)? },
             columns,
         ))
     }
+}
+
+fn index_scan(path: AccessPath, table: &Relation, index: &Relation) -> DirectStep {
+    DirectStep::Read { path, relation: table.name.clone(), by: index.name.clone() }
 }
