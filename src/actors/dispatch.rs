@@ -13,7 +13,7 @@ use arrow::buffer::ScalarBuffer;
 use arrow::datatypes::SchemaRef;
 use eddyline_env::clock;
 use eddyline_operators::nullable;
-use eddyline_protocol::connector::action;
+use eddyline_protocol::RowAction;
 use eddyline_protocol::watermark::Watermark;
 use eddyline_protocol::{BarrierMutation, Dispatch, Edge};
 use eddyline_types::{Chunk, Error, JobId, Result, vnode};
@@ -137,7 +137,8 @@ impl EdgeDispatcher {
             Dispatch::Hash(columns) if self.channel_senders.len() > 1 => {
                 let rows = chunk.num_rows()
                     - usize::from(
-                        chunk.weights().and_then(<[i64]>::last) == Some(&action::TRUNCATE),
+                        chunk.weights().and_then(<[i64]>::last)
+                            == Some(&RowAction::Truncate.weight()),
                     );
                 let truncate = (rows < chunk.num_rows()).then(|| chunk.slice(rows, 1));
                 let chunk = if truncate.is_some() { chunk.slice(0, rows) } else { chunk };

@@ -12,7 +12,7 @@ use eddyline_formats::decoder::{
 };
 use eddyline_formats::{RowBatchBuilder, SchemaSource};
 use eddyline_protocol::ConnectorSpec;
-use eddyline_protocol::connector::action;
+use eddyline_protocol::RowAction;
 use eddyline_types::{Error, Result, SqlState};
 use futures::future::BoxFuture;
 use std::io::Read;
@@ -282,7 +282,8 @@ pub(crate) async fn replay(
     }
     let (rows, actions) = decoder.columns().finish_changes()?;
     let Some(actions) = actions else { return Ok((rows, refused)) };
-    let is_insert: BooleanArray = actions.iter().map(|one| Some(*one == action::PUT)).collect();
+    let is_insert: BooleanArray =
+        actions.iter().map(|one| Some(*one == RowAction::Put.weight())).collect();
     let partial =
         || Error::unsupported("a delete, or an update without all its values, cannot be replayed");
     refused.extend(std::iter::repeat_with(partial).take(is_insert.false_count()));

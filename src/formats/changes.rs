@@ -10,8 +10,9 @@
 
 use crate::convert::{Datum, RecordError, RowBatchBuilder, RowBuilder, shown};
 use arrow::array::RecordBatch;
-use eddyline_protocol::connector::action;
+use eddyline_protocol::RowAction;
 use eddyline_protocol::error_record::MAX_RECORDS_PER_EPOCH;
+use eddyline_protocol::row_action::KEPT_GROUP;
 use eddyline_protocol::{ConnectorSpec, ErrorRecord};
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
@@ -145,7 +146,7 @@ fn with_reason((error, column): RecordError, text: &[u8]) -> RecordError {
     )
 }
 
-/// Turns packets into the rows of one table, each with its [`action`].
+/// Turns packets into the rows of one table, each with its action as a weight.
 pub struct ChangeDecoder {
     columns: RowBatchBuilder,
     ours: Vec<String>,
@@ -235,8 +236,8 @@ impl ChangeDecoder {
         let mut before = Vec::new();
         for_each_record(packet, |kind, values| match kind {
             record::BEFORE => before.extend_from_slice(values),
-            record::DELETE => drop(self.append(values, action::DELETE, is_copying, errors)),
-            record::TRUNCATE => drop(self.append(values, action::TRUNCATE, is_copying, errors)),
+            record::DELETE => drop(self.append(values, RowAction::Delete, is_copying, errors)),
+            record::TRUNCATE => drop(self.append(values, RowAction::Truncate, is_copying, errors)),
             _ => {
                 let is_same = |at: &usize| {
                     self.sources[*at].is_none_or(|source| before[source] == values[source])
@@ -245,13 +246,13 @@ impl ChangeDecoder {
                     !before.is_empty() && (self.key.is_empty() || !self.key.iter().all(is_same));
                 let old_row = self.rows();
                 let is_deleted =
-                    is_replaced && self.append(&before, action::DELETE, is_copying, errors);
-                let is_put = self.append(values, action::PUT, is_copying, errors);
+                    is_replaced && self.append(&before, RowAction::Delete, is_copying, errors);
+                let is_put = self.append(values, RowAction::Put, is_copying, errors);
                 if is_put && is_deleted && values.contains(&CdcValue::Unchanged) {
-                    self.columns.set_action(old_row, action::MOVE);
+                    self.columns.set_action(old_row, RowAction::Move);
                 } else if !is_put && !self.key.is_empty() {
                     // A column cannot be NULL. The row must not stay as it was.
-                    self.append(values, action::DELETE, is_copying, errors);
+                    self.append(values, RowAction::Delete, is_copying, errors);
                 }
                 before.clear();
             }
@@ -262,7 +263,7 @@ impl ChangeDecoder {
     fn append(
         &mut self,
         values: &[CdcValue<'_>],
-        what: i64,
+        what: RowAction,
         is_copying: bool,
         errors: &mut Vec<ErrorRecord>,
     ) -> bool {
@@ -273,7 +274,7 @@ impl ChangeDecoder {
             for (at, source) in self.sources.iter().enumerate() {
                 match source.and_then(|source| values.get(source)) {
                     Some(_)
-                        if what == action::DELETE
+                        if what == RowAction::Delete
                             && !self.key.is_empty()
                             && !self.key.contains(&at) => {}
                     Some(CdcValue::Text(text)) => {
@@ -289,27 +290,28 @@ impl ChangeDecoder {
                         row.keep(at)?
                     }
                     Some(CdcValue::Unchanged) => {
-                        *also_kept.entry(at / action::KEPT_GROUP).or_default() |=
-                            1 << (at % action::KEPT_GROUP);
+                        *also_kept.entry(at / KEPT_GROUP).or_default() |= 1 << (at % KEPT_GROUP);
                         row.set_blank(at);
                     }
                     None => {}
                 }
             }
             if is_copying {
-                row.set_action(action::optional(row.action()));
+                row.set_action(row.action().optional());
             }
             self.constant.iter().try_for_each(|(at, value)| row.set_text(*at, value.as_bytes()))
         });
         let is_accepted = appended.map_err(|error| rejected.push(error)).is_ok();
         for (group, columns) in also_kept.into_iter().filter(|_| is_accepted) {
-            self.append(&[], action::TRUNCATE, false, errors);
-            self.columns
-                .set_action(self.rows() - 1, action::also_keeping(group, columns, is_copying));
+            self.append(&[], RowAction::Truncate, false, errors);
+            self.columns.set_action(
+                self.rows() - 1,
+                RowAction::AlsoKeep { group, columns, is_optional: is_copying },
+            );
         }
         rejected
             .into_iter()
-            .filter(|_| what == action::PUT)
+            .filter(|_| what == RowAction::Put)
             .for_each(|error| self.record(values, error, errors));
         is_accepted
     }
@@ -343,7 +345,7 @@ impl ChangeDecoder {
         });
     }
 
-    /// The rows, with their actions unless all are [`action::PUT`]. The decoder is empty again.
+    /// The rows, with their actions unless all are [`RowAction::Put`]. The decoder is empty again.
     pub fn finish(&mut self) -> Result<(RecordBatch, Option<Vec<i64>>)> {
         self.columns.finish_changes()
     }

@@ -80,7 +80,7 @@ async fn authenticate(app: &HttpState, request: &ServiceRequest) -> Result<Strin
 fn signed(app: &HttpState, request: &HttpRequest) -> Option<String> {
     let name = request.path().strip_prefix("/v1/webhooks/")?;
     let table = find(&app.catalog(request), name).ok()?;
-    let has_secret = table.spec.as_ref().is_some_and(eddyline_connect::is_signed_webhook);
+    let has_secret = table.spec().is_some_and(eddyline_connect::is_signed_webhook);
     has_secret.then(|| table.owner.clone())
 }
 

@@ -370,7 +370,6 @@ mod tests {
     use super::*;
     use arrow::array::{Array, AsArray};
     use arrow::datatypes::Int64Type;
-    use eddyline_protocol::RelationKind;
 
     fn table() -> Relation {
         let mut hidden = ColumnDef::new("_row_id", DataType::Int64);
@@ -379,7 +378,7 @@ mod tests {
             id: eddyline_types::ObjectId(1),
             schema_name: "public".into(),
             name: "t".into(),
-            kind: RelationKind::Table,
+            body: eddyline_protocol::RelationBody::Table(None),
             columns: vec![
                 hidden,
                 ColumnDef::new("id", DataType::Int64),
@@ -387,17 +386,11 @@ mod tests {
             ],
             key: vec![0],
             append_only: false,
-            spec: None,
             definition: String::new(),
-            query: None,
             depends_on: vec![],
             table: None,
             owner: "root".into(),
             created_ms: 0,
-            sequence: None,
-            function: None,
-            index: None,
-            subscription: None,
             needs_migration: false,
             inputs: Vec::new(),
             time: Default::default(),

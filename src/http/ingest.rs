@@ -35,10 +35,10 @@ pub(crate) async fn post(
         .unwrap_or("application/json");
     let kind = kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
     let relation = find(&app.catalog(&request), &path)?;
-    if relation.kind != RelationKind::Table {
+    if relation.kind() != RelationKind::Table {
         let error = Error::user(
             SqlState::WRONG_OBJECT_TYPE,
-            format!("\"{}\" is a {}, not a table", relation.name, relation.kind.name()),
+            format!("\"{}\" is a {}, not a table", relation.name, relation.kind().name()),
         );
         return Err(error.into());
     }

@@ -105,7 +105,7 @@ fn jobs_of(catalog: &Catalog) -> Vec<MetricFamily> {
     for job in catalog.jobs.values() {
         let Some(relation) = catalog.relations.get(&job.id.into()) else { continue };
         let (schema, name, kind) =
-            (quoted(&relation.schema_name), quoted(&relation.name), relation.kind.name());
+            (quoted(&relation.schema_name), quoted(&relation.name), relation.kind().name());
         names.push((
             format!("job=\"{}\",schema=\"{schema}\",name=\"{name}\",kind=\"{kind}\"", job.id),
             1.0,
@@ -155,7 +155,7 @@ async fn health(frontend: &eddyline_session::Frontend) -> [MetricFamily; 4] {
                 "database=\"{}\",name=\"{}\",kind=\"{}\"",
                 quoted(database),
                 name(&catalog, relation.id.into()),
-                relation.kind.name()
+                relation.kind().name()
             );
             let (reason, object) = health
                 .problem()
@@ -167,7 +167,7 @@ async fn health(frontend: &eddyline_session::Frontend) -> [MetricFamily; 4] {
             ));
             lag.samples.push((labels.clone(), health.lag_ms as f64 / 1e3));
             target.samples.push((labels.clone(), health.target_ms as f64 / 1e3));
-            if relation.kind == RelationKind::Sink {
+            if relation.kind() == RelationKind::Sink {
                 backlog.samples.push((
                     labels,
                     backlogs.get(&relation.id.into()).map_or(0.0, |rows| *rows as f64),

@@ -275,7 +275,7 @@ impl Alteration {
         actions.extend(self.name.iter().map(|name| format!("RENAME TO {}", ident(name))));
         let alter = format!(
             "ALTER {} {}.{}",
-            relation.kind.name().to_uppercase(),
+            relation.kind().name().to_uppercase(),
             ident(&relation.schema_name),
             ident(&relation.name)
         );

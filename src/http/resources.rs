@@ -207,7 +207,7 @@ fn describe(
         id: relation.id.0,
         schema: relation.schema_name.clone(),
         name: relation.name.clone(),
-        kind: relation.kind.name(),
+        kind: relation.kind().name(),
         columns: seen
             .map(|c| DescribedColumn {
                 name: c.name.clone(),
@@ -251,7 +251,7 @@ pub(crate) async fn list(
     let all: Vec<RelationResource> = catalog
         .relations
         .values()
-        .filter(|r| family.holds(r.kind))
+        .filter(|r| family.holds(r.kind()))
         .map(|r| describe(&app, &request, &catalog, r, &report))
         .collect();
     Ok(HttpResponse::Ok().json(json!({ path.as_str(): all })))
@@ -270,7 +270,7 @@ fn find_in(
     name: &str,
 ) -> Result<std::sync::Arc<Relation>, HttpError> {
     let relation = find(catalog, name)?;
-    if family.holds(relation.kind) {
+    if family.holds(relation.kind()) {
         return Ok(relation);
     }
     let error = Error::user(
@@ -279,7 +279,7 @@ fn find_in(
     );
     Err(HttpError {
         status: Some(StatusCode::NOT_FOUND),
-        ..error.with_detail(format!("It is a {}.", relation.kind.name())).into()
+        ..error.with_detail(format!("It is a {}.", relation.kind().name())).into()
     })
 }
 
@@ -293,7 +293,7 @@ pub(crate) async fn get(
     let catalog = app.catalog(&request);
     let family = ResourceKind::parse(&path.0)?;
     let relation = match find_any(&catalog, &path.1) {
-        Some(relation) if family.holds(relation.kind) => relation.clone(),
+        Some(relation) if family.holds(relation.kind()) => relation.clone(),
         _ => find_in(&catalog, family, &path.1)?,
     };
     Ok(HttpResponse::Ok().json(describe(
@@ -321,7 +321,7 @@ pub(crate) async fn delete(
     let name = RelationName::parse(&path.1).quoted();
     let sql = format!(
         "DROP {} {name}{}",
-        relation.kind.name().to_uppercase(),
+        relation.kind().name().to_uppercase(),
         if cascade { " CASCADE" } else { "" }
     );
     execute(&app, &request, sql, 0, vec![]).await?;

@@ -458,14 +458,14 @@ pub(crate) async fn objects(
 pub(crate) mod tests {
     use super::*;
     use arrow::datatypes::DataType;
-    use eddyline_protocol::{ColumnDef, RelationKind};
+    use eddyline_protocol::ColumnDef;
 
     pub(crate) fn relation() -> Relation {
         Relation {
             id: eddyline_types::ObjectId(1),
             schema_name: "public".into(),
             name: "v".into(),
-            kind: RelationKind::MaterializedView,
+            body: eddyline_protocol::RelationBody::MaterializedView("SELECT 1".into()),
             columns: vec![
                 ColumnDef::new("a", DataType::Int32),
                 ColumnDef::new("b", DataType::Utf8),
@@ -473,17 +473,11 @@ pub(crate) mod tests {
             ],
             key: vec![0, 1],
             append_only: false,
-            spec: None,
             definition: String::new(),
-            query: None,
             depends_on: vec![],
             table: None,
             owner: "root".into(),
             created_ms: 0,
-            sequence: None,
-            function: None,
-            index: None,
-            subscription: None,
             needs_migration: false,
             inputs: Vec::new(),
             time: Default::default(),

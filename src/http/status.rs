@@ -160,7 +160,7 @@ pub(crate) async fn graph(request: HttpRequest, app: web::Data<HttpState>) -> Ht
             let writers = catalog.dependents(r.id).filter(|sink| sink.target_table() == Some(r.id)).map(|sink| sink.id);
             let depends_on: Vec<u32> = r.depends_on.iter().copied().filter(|id| Some(*id) != r.target_table()).chain(writers).map(|id| id.0).collect();
             let output = catalog.output_of(r.id).map(|id| id.0);
-            json!({ "id": r.id.0, "schema": r.schema_name, "name": r.name, "kind": r.kind.name(), "depends_on": depends_on, "output": output })
+            json!({ "id": r.id.0, "schema": r.schema_name, "name": r.name, "kind": r.kind().name(), "depends_on": depends_on, "output": output })
         })
         .collect();
     let (mut fragments, mut edges) = (vec![], vec![]);

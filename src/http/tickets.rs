@@ -50,10 +50,10 @@ pub(crate) async fn post(
     }
     let relation = find(&app.catalog(&request), &asked.relation)?;
     let kinds = [RelationKind::MaterializedView, RelationKind::Table, RelationKind::Subscription];
-    let route = kinds.iter().position(|kind| *kind == relation.kind).ok_or_else(|| {
+    let route = kinds.iter().position(|kind| *kind == relation.kind()).ok_or_else(|| {
         Error::user(
             SqlState::WRONG_OBJECT_TYPE,
-            format!("{} \"{}\" has no change feed", relation.kind.name(), relation.name),
+            format!("{} \"{}\" has no change feed", relation.kind().name(), relation.name),
         )
     })?;
     let ticket = app.frontend.feed_ticket(

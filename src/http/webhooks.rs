@@ -17,7 +17,7 @@ pub(crate) async fn post(
     app: web::Data<HttpState>,
 ) -> Result<HttpResponse, HttpError> {
     let relation = find(&app.catalog(&request), &path)?;
-    let spec = relation.spec.as_ref().filter(|s| s.is_pushed()).ok_or_else(|| {
+    let spec = relation.spec().filter(|s| s.is_pushed()).ok_or_else(|| {
         Error::user(SqlState::WRONG_OBJECT_TYPE, format!("\"{}\" takes no webhooks", relation.name))
             .with_hint("Create it as a table WITH (connector = 'webhook').")
     })?;

@@ -11,8 +11,8 @@ use arrow::array::{
 };
 use arrow::datatypes::Int64Type;
 use eddyline_formats::changes::{ChangeDecoder, records};
+use eddyline_protocol::RowAction;
 use eddyline_protocol::cdc::{COMMIT_TIME, CdcEnvelope, REJECTED_VALUE_MARK, ROW_KEY};
-use eddyline_protocol::connector::action;
 use eddyline_protocol::plan::{CdcNode, INGESTED_AT};
 use eddyline_protocol::table::KeyColumn;
 use eddyline_protocol::{Barrier, TableDesc};
@@ -176,7 +176,7 @@ impl CdcOperator {
         let rows =
             self.table.batch(self.decoded.iter().enumerate().map(column).collect(), count)?;
         if self.row_key.is_some() {
-            let actions = Some(actions.unwrap_or_else(|| vec![action::PUT; count]));
+            let actions = Some(actions.unwrap_or_else(|| vec![RowAction::Put.weight(); count]));
             self.waiting = Some(RowsAwaitingMarks {
                 digests: self.digests(&rows)?,
                 rows,
@@ -231,7 +231,7 @@ impl CdcOperator {
         let (mut keys, mut is_kept) = (Vec::new(), Vec::new());
         for (digest, what) in waiting.digests.iter().zip(actions) {
             let mut number = 0;
-            if *what != action::TRUNCATE {
+            if RowAction::of_weight(*what) != RowAction::Truncate {
                 let before = self.mark(digest).count_in(waiting.generation);
                 let count = before + what.signum();
                 self.changed
@@ -259,7 +259,7 @@ impl CdcOperator {
             page.digests.iter().enumerate().map(|(row, digest)| {
                 Some(number(row) >= self.mark(digest).count_in(page.generation))
             });
-        Chunk::new(page.rows.clone(), vec![action::DELETE; page.digests.len()].into())?
+        Chunk::new(page.rows.clone(), vec![RowAction::Delete.weight(); page.digests.len()].into())?
             .filter(&is_unseen.collect())
     }
 

@@ -6,8 +6,8 @@ use arrow::array::{Array, AsArray, BooleanArray, Int64Array};
 use arrow::datatypes::{FieldRef, Schema, SchemaRef};
 use eddyline_expr::CompiledExpr;
 use eddyline_expr::memory::BatchSplitter;
+use eddyline_protocol::RowAction;
 use eddyline_protocol::catalog::ROW_ID;
-use eddyline_protocol::connector::action;
 use eddyline_protocol::{Barrier, Expr};
 use eddyline_types::{Chunk, Epoch, Error, Result};
 use std::sync::Arc;
@@ -54,8 +54,9 @@ impl FilterOperator {
         let mask = match chunk.weights().filter(|_| self.checks_only_puts) {
             None => self.evaluate(&chunk, cx)?,
             Some(actions) => {
-                let is_put =
-                    BooleanArray::from(Vec::from_iter(actions.iter().map(|of| *of == action::PUT)));
+                let is_put = BooleanArray::from(Vec::from_iter(
+                    actions.iter().map(|of| *of == RowAction::Put.weight()),
+                ));
                 if is_put.true_count() == 0 {
                     return Ok(chunk);
                 }

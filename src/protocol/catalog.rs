@@ -1,11 +1,13 @@
 //! The catalog of relations, jobs and roles. Replicated by Raft, read everywhere as an immutable
 //! snapshot.
 
+mod body;
 mod change;
 mod dependencies;
 mod lookups;
 mod relations;
 
+pub use body::RelationBody;
 pub use change::CatalogChange;
 pub use dependencies::BoundInput;
 pub(crate) use relations::RelationKey;
@@ -13,15 +15,12 @@ pub use relations::RelationMap;
 
 use crate::constraint::{IndexDetails, TableConstraints};
 use crate::database::DatabaseDef;
-use crate::function::FunctionDef;
 use crate::persistent::PersistentMap;
 use crate::plan::FragmentGraph;
 use crate::privileges::{Acl, DefaultPrivilege, Privilege, PrivilegeObject};
 use crate::role::{AccessToken, RoleDef};
-use crate::sequence::Sequence;
 use crate::staging::StagingOwner;
 use crate::stored_expr::StoredExpr;
-use crate::subscription::Subscription;
 use crate::table::TableDesc;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use eddyline_types::{FragmentId, JobId, ObjectId, TableId};
@@ -311,25 +310,21 @@ pub struct NotificationLog {
 }
 
 /// An entry of the catalog.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Relation {
     /// Unique and never reused; also the ID of its job.
     pub id: ObjectId,
     pub schema_name: String,
     pub name: String,
-    pub kind: RelationKind,
+    pub body: RelationBody,
     /// All columns, hidden ones included, in storage order.
     pub columns: Vec<ColumnDef>,
     /// The user's primary key (positions), or the derived key of a materialized view.
     pub key: Vec<usize>,
     /// Rows are never changed or removed.
     pub append_only: bool,
-    /// Connector, for sources, sinks and tables that have one.
-    pub spec: Option<ConnectorSpec>,
     /// The statement as typed.
     pub definition: String,
-    /// The query of a view, materialized view or sink, as SQL text.
-    pub query: Option<String>,
     /// Relations that this one reads.
     pub depends_on: Vec<ObjectId>,
     /// The table that readers scan (tables and materialized views).
@@ -337,36 +332,20 @@ pub struct Relation {
     pub owner: String,
     /// Milliseconds since the Unix epoch.
     pub created_ms: u64,
-    /// Set for a sequence.
-    #[serde(deserialize_with = "crate::codec::since::<3, _, _>")]
-    pub sequence: Option<Sequence>,
-    /// Set for a function.
-    #[serde(deserialize_with = "crate::codec::since::<4, _, _>")]
-    pub function: Option<FunctionDef>,
-    /// Set for an index.
-    #[serde(deserialize_with = "crate::codec::since::<4, _, _>")]
-    pub index: Option<IndexDef>,
-    /// Set for a subscription.
-    #[serde(deserialize_with = "crate::codec::since::<10, _, _>")]
-    pub subscription: Option<Subscription>,
     /// Release 7d7718c created it, and it still has that release's column types and plan.
-    #[serde(deserialize_with = "crate::codec_1::needs_migration")]
     pub needs_migration: bool,
     /// Its watermarks and retention period.
-    #[serde(deserialize_with = "crate::codec::since::<13, _, _>")]
     pub time: crate::plan::EventTime,
     /// A table's constraints.
-    #[serde(deserialize_with = "crate::codec::since::<15, _, _>")]
     pub rules: TableConstraints,
-    /// What the names in `query` refer to. Read it with [`Catalog::inputs_of`].
-    #[serde(deserialize_with = "crate::codec::since::<19, _, _>")]
+    /// What the names in its query refer to. Read it with [`Catalog::inputs_of`].
     pub inputs: Vec<BoundInput>,
 }
 
 impl Relation {
     /// The table that owns a sequence.
     pub fn owning_table(&self) -> Option<ObjectId> {
-        self.sequence.as_ref()?.owner.as_ref().map(|(table, _)| *table)
+        self.sequence()?.owner.as_ref().map(|(table, _)| *table)
     }
 
     /// The columns that have a watermark.
@@ -386,7 +365,7 @@ impl Relation {
 
     /// Whether it has a job (views and most sources are only names).
     pub fn has_job(&self) -> bool {
-        match self.kind {
+        match self.kind() {
             RelationKind::Table
             | RelationKind::MaterializedView
             | RelationKind::Sink

@@ -78,15 +78,12 @@ impl ConnectorSpec {
 impl Relation {
     /// Whether it is a source that reads the log of a database.
     pub fn is_cdc(&self) -> bool {
-        self.spec.as_ref().is_some_and(ConnectorSpec::is_cdc)
+        self.spec().is_some_and(ConnectorSpec::is_cdc)
     }
 
     /// The source that a captured table is filled by.
     pub fn cdc_source(&self) -> Option<ObjectId> {
-        self.spec
-            .as_ref()
-            .filter(|spec| spec.connector == CDC_TABLE)
-            .and(self.depends_on.first().copied())
+        self.spec().filter(|spec| spec.connector == CDC_TABLE).and(self.depends_on.first().copied())
     }
 }
 

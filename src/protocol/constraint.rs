@@ -246,7 +246,7 @@ pub fn is_same_set(a: &[usize], b: &[usize]) -> bool {
 impl Relation {
     /// Whether it is a table with a declared primary key.
     pub fn has_primary_key(&self) -> bool {
-        self.kind == RelationKind::Table
+        self.kind() == RelationKind::Table
             && !self.key.is_empty()
             && self.key.iter().all(|column| !self.columns[*column].hidden)
     }
@@ -255,7 +255,7 @@ impl Relation {
     pub fn has_commented(&self, part: &str) -> bool {
         match part.strip_prefix(CONSTRAINT_MARK) {
             None => self.columns.iter().any(|column| column.name == part),
-            Some("") => self.has_primary_key() || self.index.is_some(),
+            Some("") => self.has_primary_key() || self.index().is_some(),
             Some(name) => {
                 self.rules.checks.iter().any(|check| check.name == name)
                     || self.rules.foreign_keys.iter().any(|key| key.name == name)
@@ -280,7 +280,7 @@ impl Relation {
     /// Whether it is an index that was dropped or rebuilt while joins read it. It serves nothing
     /// else, and goes with the last of them.
     pub fn is_retired(&self) -> bool {
-        self.index.is_some() && self.name.starts_with(RETIRED)
+        self.index().is_some() && self.name.starts_with(RETIRED)
     }
 
     /// The name that makes an index a retired one.
@@ -312,10 +312,8 @@ impl Catalog {
 
     /// All indexes of a relation, with expression and partial ones.
     pub fn all_indexes(&self, of: ObjectId) -> impl Iterator<Item = (&Arc<Relation>, &IndexDef)> {
-        let own = self
-            .relations
-            .with_key(RelationKey::IndexOf(of))
-            .filter_map(|r| Some((r, r.index.as_ref()?)));
+        let own =
+            self.relations.with_key(RelationKey::IndexOf(of)).filter_map(|r| Some((r, r.index()?)));
         own.filter(|(r, _)| {
             self.is_visible(r.id) && !r.is_retired() && !self.staged.contains_key(&r.id)
         })

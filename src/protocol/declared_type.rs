@@ -263,7 +263,10 @@ impl Catalog {
             // The type's own column was made before it had an id.
             let wanted = Some(id).filter(|id| *id != relation.id);
             set_labels(&mut relation.columns, wanted, labels);
-            relation.spec.iter_mut().for_each(|spec| set_labels(&mut spec.columns, wanted, labels));
+            relation
+                .spec_mut()
+                .into_iter()
+                .for_each(|spec| set_labels(&mut spec.columns, wanted, labels));
         });
         let reads = |fragment: &Fragment| matches!(&fragment.head, FragmentHead::Source { spec, .. } if spec.columns.iter().any(|c| c.uses_type(id)));
         self.jobs.update_where(

@@ -78,7 +78,7 @@ impl ColumnDef {
 impl Relation {
     /// The domain that it defines, and a column of the base type.
     pub fn as_domain(&self) -> Option<(&DomainType, ColumnDef)> {
-        let column = self.columns.first().filter(|_| self.kind == RelationKind::Type)?;
+        let column = self.columns.first().filter(|_| self.kind() == RelationKind::Type)?;
         let domain = column.domain.as_deref()?;
         Some((
             domain,

@@ -69,9 +69,9 @@ impl Catalog {
             .relations
             .get(&id)
             .filter(|_| self.is_visible(id) && !self.staged.contains_key(&id))?;
-        let option = sink.spec.as_ref()?.options.get(AUTO_SCHEMA_CHANGE)?;
+        let option = sink.spec()?.options.get(AUTO_SCHEMA_CHANGE)?;
         let [input] = sink.inputs.as_slice() else { return None };
-        let reads_all = sink.query.as_ref()?.starts_with("SELECT * FROM")
+        let reads_all = sink.query()?.starts_with("SELECT * FROM")
             && sink.columns.iter().map(|c| &c.name).eq(input.columns.iter().map(|(name, _)| name));
         if !reads_all
             || !eddyline_types::value_parse::parse_bool(option).unwrap_or(false)

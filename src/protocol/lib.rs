@@ -36,6 +36,7 @@ pub mod plan;
 pub mod privileges;
 pub mod replacement;
 pub mod role;
+pub mod row_action;
 pub mod sequence;
 pub mod staging;
 pub mod stored_expr;
@@ -48,7 +49,8 @@ pub mod watermark;
 
 pub use barrier::{Barrier, BarrierKind, BarrierMutation};
 pub use catalog::{
-    Catalog, ColumnDef, ConnectorSpec, Job, JobStatus, Relation, RelationKind, TextLength,
+    Catalog, ColumnDef, ConnectorSpec, Job, JobStatus, Relation, RelationBody, RelationKind,
+    TextLength,
 };
 pub use error_record::ErrorRecord;
 pub use frontier::{Frontier, Frontiers};
@@ -57,6 +59,7 @@ pub use plan::{
     Dispatch, Edge, EdgeFrom, Expr, Fragment, FragmentGraph, FragmentHead, OperatorKind,
     OperatorNode,
 };
+pub use row_action::RowAction;
 pub use stored_expr::StoredExpr;
 pub use table::{TableDesc, TableWrite};
 pub use version::{SstInfo, StoreVersion, VersionDelta};

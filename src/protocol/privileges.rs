@@ -289,7 +289,7 @@ impl Catalog {
             }
             PrivilegeObject::Schema(_) => &[Privilege::Usage, Privilege::Create],
             PrivilegeObject::Relation(id) => {
-                self.relations.get(id).map_or(&[], |r| r.kind.privileges())
+                self.relations.get(id).map_or(&[], |r| r.kind().privileges())
             }
             PrivilegeObject::Secret(_) | PrivilegeObject::Connection(_) => &[Privilege::Usage],
         }
@@ -308,7 +308,7 @@ impl Catalog {
                 Acl::granted_to_public(&[Privilege::Usage])
             }
             PrivilegeObject::Relation(id)
-                if self.relations.get(id).is_some_and(|r| r.function.is_some()) =>
+                if self.relations.get(id).is_some_and(|r| r.function().is_some()) =>
             {
                 Acl::granted_to_public(&[Privilege::Execute])
             }
@@ -321,7 +321,7 @@ impl Catalog {
 
     /// The ACL of a new relation, if its owner has default privileges for it.
     pub fn initial_acl(&self, relation: &Relation) -> Option<Acl> {
-        let kind = DefaultPrivilegeKind::of(relation.kind)?;
+        let kind = DefaultPrivilegeKind::of(relation.kind())?;
         let database = self.privilege_scope(split_schema(&relation.schema_name).0);
         let everywhere =
             DefaultPrivilege { owner: relation.owner.clone(), schema: None, kind, database };
@@ -391,7 +391,7 @@ impl Catalog {
     /// The table that owns a sequence.
     fn sequence_table(&self, object: &PrivilegeObject) -> Option<ObjectId> {
         let PrivilegeObject::Relation(id) = object else { return None };
-        self.relations.get(id)?.sequence.as_ref()?.owner.as_ref().map(|(table, _)| *table)
+        self.relations.get(id)?.sequence()?.owner.as_ref().map(|(table, _)| *table)
     }
 
     /// Removes the ACLs of dropped objects.

@@ -40,7 +40,7 @@ impl Relation {
     /// The column of a replacement that stands for one of this relation. Its type may differ.
     pub fn counterpart(&self, position: usize, new: &Relation) -> Option<usize> {
         let column = self.columns.get(position)?;
-        if self.kind == RelationKind::Table || self.id == new.id {
+        if self.kind() == RelationKind::Table || self.id == new.id {
             return new
                 .columns
                 .get(position)

@@ -1,6 +1,7 @@
 //! The expressions that the catalog keeps as SQL: defaults, generated columns, constraints and the
 //! keys of indexes.
 
+use crate::catalog::{IndexDef, RelationBody};
 use crate::codec::{added_in, since};
 use crate::constraint::KeyPart;
 use crate::domain_type::DomainType;
@@ -99,7 +100,7 @@ impl Relation {
     pub fn expressions(&self) -> Vec<(ExprSite<'_>, &StoredExpr)> {
         let mut all = Vec::new();
         if let Some(domain) = self.columns.first().and_then(|column| column.domain.as_deref())
-            && self.kind == crate::RelationKind::Type
+            && self.kind() == crate::RelationKind::Type
         {
             let checks = domain.checks.iter().map(|check| &check.condition.sql);
             all.extend(checks.chain(&domain.default).map(|expr| (ExprSite::Domain, expr)));
@@ -111,7 +112,7 @@ impl Relation {
         for check in &self.rules.checks {
             all.push((ExprSite::Check(&check.name), &check.condition.sql));
         }
-        if let Some(index) = &self.index {
+        if let Some(index) = self.index() {
             let keys = index.details.keys.iter().filter_map(|key| match &key.value {
                 KeyPart::Expression(expr) => Some(expr),
                 KeyPart::Column(_) => None,
@@ -129,7 +130,7 @@ impl Relation {
             all.extend(default.iter_mut().chain(generated));
         }
         all.extend(self.rules.checks.iter_mut().map(|check| &mut check.condition.sql));
-        if let Some(details) = self.index.as_mut().map(|index| &mut index.details) {
+        if let RelationBody::Index(IndexDef { details, .. }) = &mut self.body {
             let keys = details.keys.iter_mut().filter_map(|key| match &mut key.value {
                 KeyPart::Expression(expr) => Some(expr),
                 KeyPart::Column(_) => None,

@@ -62,7 +62,7 @@ impl Catalog {
         let subscriptions = self
             .relations
             .with_key(RelationKey::Subscription)
-            .filter_map(|r| r.subscription.as_ref())
+            .filter_map(|r| r.subscription())
             .map(|s| (s.of, s.retention_ms));
         let followed = self
             .followed

@@ -27,7 +27,7 @@ impl Catalog {
     /// materialized view also carry keys of its own inputs that it does not select.
     pub fn may_see_inputs(&self, user: &str, job: ObjectId) -> bool {
         let hides_keys = |input: &Relation| {
-            input.kind == RelationKind::MaterializedView
+            input.kind() == RelationKind::MaterializedView
                 && input
                     .columns
                     .iter()
@@ -70,11 +70,11 @@ impl Catalog {
     /// stands for its table.
     fn row_inputs<'c>(&'c self, job: &'c Relation) -> impl Iterator<Item = ObjectId> + 'c {
         let inputs = job.depends_on.iter().filter(|id| Some(**id) != job.target_table());
-        inputs.filter_map(|id| self.relations.get(id)).filter_map(|input| match input.kind {
+        inputs.filter_map(|id| self.relations.get(id)).filter_map(|input| match input.kind() {
             RelationKind::Table | RelationKind::MaterializedView | RelationKind::Source => {
                 Some(input.id)
             }
-            RelationKind::Index => input.index.as_ref().map(|index| index.table),
+            RelationKind::Index => input.index().map(|index| index.table),
             RelationKind::View
             | RelationKind::Sink
             | RelationKind::Sequence

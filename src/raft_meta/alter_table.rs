@@ -74,7 +74,7 @@ impl MetaState {
         // A connector's rows get their reserved and generated columns from a projection,
         // which the old plan may lack.
         let may_project = Rule::ConnectorPlans.holds(&self.catalog)
-            && new.spec.is_some()
+            && new.spec().is_some()
             && known
                 .columns
                 .iter()
@@ -150,7 +150,7 @@ fn follow_columns(catalog: &mut Catalog, known: &Relation, altered: &Relation, f
             catalog.comments.insert((altered.id, Some(name.clone())), comment);
         }
         catalog.relations.retain(|id, r| {
-            let mut owner = r.sequence.as_ref().and_then(|s| s.owner.clone());
+            let mut owner = r.sequence().and_then(|s| s.owner.clone());
             let Some((table, column)) = owner.as_mut().filter(|(table, column)| {
                 *table == altered.id && *column == old && !catalog.staged.contains_key(id)
             }) else {
@@ -158,7 +158,7 @@ fn follow_columns(catalog: &mut Catalog, known: &Relation, altered: &Relation, f
             };
             let Some(name) = &new_name else { return false };
             (*table, *column) = (altered.id, name.clone());
-            if let Some(sequence) = &mut Arc::make_mut(r).sequence {
+            if let Some(sequence) = Arc::make_mut(r).sequence_mut() {
                 sequence.owner = owner;
             }
             true

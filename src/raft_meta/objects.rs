@@ -3,6 +3,7 @@
 use crate::command::{ChangeOutcome, ChangeRejection, RejectionCode};
 use crate::history::Rule;
 use crate::state::MetaState;
+use eddyline_protocol::RelationBody;
 use eddyline_protocol::backfill::{FailedJob, JobOptions};
 use eddyline_protocol::catalog::{CatalogChange, ConnectionDef, SecretDef, secret_reference};
 use eddyline_protocol::database::split_schema;
@@ -146,7 +147,7 @@ impl MetaState {
         options: &BTreeMap<String, String>,
         definition: &str,
     ) -> ChangeResult {
-        if self.catalog.relations.get(&relation).is_none_or(|r| r.spec.is_none()) {
+        if self.catalog.relations.get(&relation).is_none_or(|r| r.spec().is_none()) {
             return Err(missing(relation));
         }
         self.edit(|catalog| configure(catalog, relation, options.clone(), definition.to_owned()))
@@ -264,7 +265,7 @@ impl MetaState {
         {
             return Err(in_use(
                 format!("schema {name}"),
-                format!("{} {} is in it", relation.kind.name(), relation.name),
+                format!("{} {} is in it", relation.kind().name(), relation.name),
             ));
         }
         self.edit(|catalog| {
@@ -303,7 +304,10 @@ impl MetaState {
                 .get(&r.id.into())
                 .into_iter()
                 .flat_map(|job| job.graph.external_calls().map(|calls| calls.endpoint));
-            r.spec.iter().chain(endpoints).any(|s| uses(&s.options) || uses(&s.encode_options))
+            r.spec()
+                .into_iter()
+                .chain(endpoints)
+                .any(|s| uses(&s.options) || uses(&s.encode_options))
         });
         let connection = || {
             catalog
@@ -313,7 +317,7 @@ impl MetaState {
                 .map(|(name, _)| format!("connection {name}"))
         };
         if let Some(user) =
-            relation.map(|r| format!("{} {}", r.kind.name(), r.name)).or_else(connection)
+            relation.map(|r| format!("{} {}", r.kind().name(), r.name)).or_else(connection)
         {
             return Err(in_use(format!("secret {name}"), format!("{user} uses it")));
         }
@@ -339,7 +343,8 @@ impl MetaState {
             }
             for (id, query, definition) in texts {
                 if let Some(relation) = catalog.relations.get_mut(id).map(Arc::make_mut) {
-                    (relation.query, relation.definition) = (query.clone(), definition.clone());
+                    relation.set_query(query.clone());
+                    relation.definition.clone_from(definition);
                 }
             }
         })
@@ -377,10 +382,13 @@ impl MetaState {
             catalog
                 .relations
                 .update_where(is_moved, |relation| relation.schema_name.clone_from(new));
-            for Relation { id, definition, columns, rules, index, .. } in rewritten.iter().cloned()
-            {
+            for Relation { id, definition, columns, rules, body, .. } in rewritten.iter().cloned() {
                 if let Some(known) = catalog.relations.get_mut(&id).map(Arc::make_mut) {
-                    (known.definition, known.rules, known.index) = (definition, rules, index);
+                    known.definition = definition;
+                    known.rules = rules;
+                    if let RelationBody::Index(_) = body {
+                        known.body = body;
+                    }
                     // Storage that a transaction has reserved stays.
                     known.columns.iter_mut().zip(columns).for_each(|(own, new)| {
                         *own = ColumnDef { nullable: own.nullable, required: own.required, ..new }
@@ -395,7 +403,7 @@ impl MetaState {
 
     /// Plans refer to a sequence only by id, so the catalog version is unchanged.
     fn set_sequence(&mut self, id: ObjectId, from: &Sequence, to: &Sequence) -> ChangeResult {
-        let known = self.catalog.relations.get(&id).and_then(|r| r.sequence.as_ref());
+        let known = self.catalog.relations.get(&id).and_then(|r| r.sequence());
         let Some(known) = known else {
             return Err(ChangeRejection::new(
                 RejectionCode::UndefinedTable,
@@ -409,7 +417,7 @@ impl MetaState {
             ));
         }
         if let Some(relation) = Arc::make_mut(&mut self.catalog).relations.get_mut(&id) {
-            Arc::make_mut(relation).sequence = Some(to.clone());
+            Arc::make_mut(relation).body = RelationBody::Sequence(to.clone());
         }
         Ok(ChangeOutcome::Done)
     }
@@ -420,9 +428,8 @@ impl MetaState {
         Rule::ConnectorPlans.holds(&self.catalog)
             && known.cdc_source().is_none()
             && known
-                .spec
-                .as_ref()
-                .zip(seen.spec.as_ref())
+                .spec()
+                .zip(seen.spec())
                 .is_some_and(|(known, seen)| known.options != seen.options)
     }
 }
@@ -456,7 +463,7 @@ fn configure(
 ) {
     let Some(relation) = catalog.relations.get_mut(&id).map(Arc::make_mut) else { return };
     relation.definition = definition;
-    let Some(spec) = &mut relation.spec else { return };
+    let Some(spec) = relation.spec_mut() else { return };
     spec.options = options;
     let spec = spec.clone();
     for job in catalog.jobs.clone().values() {
@@ -481,8 +488,7 @@ pub(crate) fn refresh_source_options(catalog: &mut Catalog, id: ObjectId) {
     for fragment in &job.graph.fragments {
         if let FragmentHead::Source { relation, spec, .. } = &fragment.head
             && *relation != id
-            && let Some(current) =
-                catalog.relations.get(relation).and_then(|source| source.spec.as_ref())
+            && let Some(current) = catalog.relations.get(relation).and_then(|source| source.spec())
             && current.options != spec.options
             && let Some(job) = catalog.jobs.get_mut(&job.id)
         {

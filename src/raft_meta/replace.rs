@@ -3,6 +3,7 @@
 use crate::command::{ChangeOutcome, ChangeRejection, RejectionCode};
 use crate::state::MetaState;
 use crate::transactions::concurrent;
+use eddyline_protocol::RelationBody;
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::replacement::ReplacedRelation;
 use eddyline_protocol::{Catalog, FragmentGraph, JobStatus, Relation, VersionDelta};
@@ -25,33 +26,37 @@ impl MetaState {
             let job = job.ok_or_else(|| {
                 concurrent(format!(
                     "{} \"{}\" was altered or has failed",
-                    new.kind.name(),
+                    new.kind().name(),
                     new.name
                 ))
             })?;
             Arc::make_mut(job).graph = to.clone();
         }
         relation
-            .subscription
-            .iter_mut()
-            .zip(&new.subscription)
+            .subscription_mut()
+            .into_iter()
+            .zip(new.subscription())
             .for_each(|(known, new)| known.of = new.of);
         relation
-            .spec
-            .iter_mut()
-            .zip(&new.spec)
+            .spec_mut()
+            .into_iter()
+            .zip(new.spec())
             .for_each(|(known, new)| known.columns.clone_from(&new.columns));
-        let Relation { columns, depends_on, inputs, index, .. } = new.clone();
+        let Relation { columns, depends_on, inputs, body, .. } = new.clone();
+        if let RelationBody::Index(_) = body {
+            relation.body = body;
+        }
         catalog
             .relations
-            .insert(new.id, Arc::new(Relation { columns, depends_on, inputs, index, ..relation }));
+            .insert(new.id, Arc::new(Relation { columns, depends_on, inputs, ..relation }));
         Ok(ChangeOutcome::Done)
     }
 
     /// Records the swap of a table or materialized view, and moves its change feeds to the
     /// successor.
     pub(crate) fn record_swap(&mut self, old: ObjectId, new: ObjectId) -> Option<()> {
-        let successor = self.catalog.relations.get(&new).filter(|new| new.index.is_none())?.clone();
+        let successor =
+            self.catalog.relations.get(&new).filter(|new| new.index().is_none())?.clone();
         let newest = (successor.table?, self.committed(successor.table?));
         let epoch = newest.1;
         // Nobody has seen a relation that one transaction swaps in and out.
@@ -119,7 +124,7 @@ impl MetaState {
             {
                 let message = format!(
                     "{} {} was created concurrently and depends on the relation being replaced",
-                    reader.kind.name(),
+                    reader.kind().name(),
                     reader.name
                 );
                 return Err(ChangeRejection::new(RejectionCode::Changed, message));
@@ -173,8 +178,8 @@ pub(crate) fn inherit_from_predecessor(catalog: &mut Catalog, old: ObjectId, new
         |r| r.id != old && names_old(r),
         |relation| {
             relation
-                .sequence
-                .iter_mut()
+                .sequence_mut()
+                .into_iter()
                 .flat_map(|sequence| &mut sequence.owner)
                 .for_each(|(table, _)| *table = new);
             relation

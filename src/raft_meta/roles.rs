@@ -316,12 +316,9 @@ impl MetaState {
 }
 
 fn belongs(relation: &eddyline_protocol::Relation, to: eddyline_types::ObjectId) -> bool {
-    let of_column = relation
-        .sequence
-        .as_ref()
-        .and_then(|s| s.owner.as_ref())
-        .is_some_and(|(table, _)| *table == to);
-    relation.id == to || of_column || relation.index.as_ref().is_some_and(|index| index.table == to)
+    let of_column =
+        relation.sequence().and_then(|s| s.owner.as_ref()).is_some_and(|(table, _)| *table == to);
+    relation.id == to || of_column || relation.index().is_some_and(|index| index.table == to)
 }
 
 fn check_object(catalog: &Catalog, object: &PrivilegeObject) -> Result<(), ChangeRejection> {
@@ -340,7 +337,7 @@ fn owned_by(catalog: &Catalog, name: &str) -> Option<String> {
         .relations
         .values()
         .find(|r| r.owner == name)
-        .map(|r| format!("{} {}", r.kind.name(), r.name));
+        .map(|r| format!("{} {}", r.kind().name(), r.name));
     let secret = || {
         catalog
             .secrets

@@ -342,7 +342,7 @@ impl MetaState {
         for (number, new) in new.sequences.iter().enumerate() {
             let mut sequence = new.clone();
             sequence.id = ObjectId(first_sequence + number as u32);
-            if let Some((table, _)) = sequence.sequence.as_mut().and_then(|s| s.owner.as_mut()) {
+            if let Some((table, _)) = sequence.sequence_mut().and_then(|s| s.owner.as_mut()) {
                 *table = id;
             }
             catalog.relations.insert(sequence.id, Arc::new(sequence));
@@ -371,7 +371,7 @@ impl MetaState {
         match self.catalog.jobs.get(&id.into()).map(|j| &j.status) {
             Some(JobStatus::Quarantined { reason }) => {
                 let message =
-                    format!("{} \"{}\" is quarantined", relation.kind.name(), relation.name);
+                    format!("{} \"{}\" is quarantined", relation.kind().name(), relation.name);
                 let mut rejection = ChangeRejection::new(RejectionCode::Quarantined, message);
                 rejection.detail = Some(reason.clone());
                 rejection.hint = Some("Fix the cause, then run RECOVER.".into());
@@ -582,14 +582,14 @@ fn tables_of<'j>(jobs: impl Iterator<Item = &'j Arc<Job>>) -> BTreeSet<TableId> 
 }
 
 fn dependents_rejection(relation: &Relation, dependents: &[&Arc<Relation>]) -> ChangeRejection {
-    let what = format!("{} {}", relation.kind.name(), relation.name);
+    let what = format!("{} {}", relation.kind().name(), relation.name);
     let mut rejection = ChangeRejection::new(
         RejectionCode::DependentObjects,
         format!("cannot drop {what} because other objects depend on it"),
     );
     let lines: Vec<String> = dependents
         .iter()
-        .map(|d| format!("{} {} depends on {what}", d.kind.name(), d.name))
+        .map(|d| format!("{} {} depends on {what}", d.kind().name(), d.name))
         .collect();
     rejection.detail = Some(lines.join("\n"));
     rejection.hint = Some("Use DROP ... CASCADE to drop the dependent objects too.".into());

@@ -39,9 +39,7 @@ impl MetaState {
     }
 
     fn subscription_mut(&mut self, id: ObjectId) -> Option<&mut Subscription> {
-        Arc::make_mut(Arc::make_mut(&mut self.catalog).relations.get_mut(&id)?)
-            .subscription
-            .as_mut()
+        Arc::make_mut(Arc::make_mut(&mut self.catalog).relations.get_mut(&id)?).subscription_mut()
     }
 
     /// The table that a subscription reads, and its newest commit. `None` for other relations, and
@@ -51,8 +49,7 @@ impl MetaState {
             .catalog
             .relations
             .get(&id)?
-            .subscription
-            .as_ref()
+            .subscription()
             .filter(|_| Rule::ExactPositions.holds(&self.catalog))?;
         let table = self.catalog.relations.get(&subscription.of)?.table?;
         Some((table, self.committed(table)))

@@ -146,7 +146,7 @@ impl MetaState {
         };
         Err(concurrent(format!(
             "{} \"{}\" was created concurrently and reads \"{}\"",
-            new.kind.name(),
+            new.kind().name(),
             new.name,
             relation.name
         )))
@@ -159,7 +159,7 @@ impl MetaState {
     ) -> Result<ChangeOutcome, ChangeRejection> {
         let known = self.published(seen.id)?;
         let is_reconfigured = self.has_other_options(known, seen)
-            || seen.spec.is_some() && known.definition != seen.definition;
+            || seen.spec().is_some() && known.definition != seen.definition;
         if known.name != seen.name
             || known.rules != seen.rules
             || !known.has_columns(&seen.columns)
@@ -167,7 +167,7 @@ impl MetaState {
         {
             return Err(concurrent(format!(
                 "{} \"{}\" was altered concurrently",
-                seen.kind.name(),
+                seen.kind().name(),
                 seen.name
             )));
         }
@@ -181,7 +181,7 @@ impl MetaState {
     ) -> Result<ChangeOutcome, ChangeRejection> {
         // An index that is rebuilt alone stays for the joins that read it.
         let is_joined = |old: ObjectId| {
-            self.catalog.relations.get(&old).is_some_and(|r| r.index.is_some())
+            self.catalog.relations.get(&old).is_some_and(|r| r.index().is_some())
                 && self.catalog.dependents(old).next().is_some()
         };
         let retires = Rule::RetiredIndexes.holds(&self.catalog)

@@ -29,7 +29,7 @@ pub(crate) fn check_label(
     };
     let message = format!(
         "cannot add a label because {} {} orders by the type or casts to it",
-        job.kind.name(),
+        job.kind().name(),
         job.name
     );
     let detail =

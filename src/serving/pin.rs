@@ -279,7 +279,7 @@ impl ReadPoint {
                 eddyline_types::SqlState::WRONG_OBJECT_TYPE,
                 format!(
                     "{} \"{}\" keeps no rows that could be read",
-                    relation.kind.name(),
+                    relation.kind().name(),
                     relation.name
                 ),
             )

@@ -27,7 +27,7 @@ impl RelationTable {
     pub fn new(reader: RelationReader, indexes: Vec<RelationReader>) -> Self {
         let (indexes, term_indexes) = indexes
             .into_iter()
-            .partition(|index| index.relation().index.as_ref().is_none_or(|of| of.is_covering()));
+            .partition(|index| index.relation().index().is_none_or(|of| of.is_covering()));
         RelationTable { reader, indexes, term_indexes }
     }
 

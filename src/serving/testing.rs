@@ -16,6 +16,7 @@ use datafusion::functions_aggregate::expr_fn::{count, sum};
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, col, lit};
 use datafusion::scalar::ScalarValue;
 use eddyline_expr::bound::{BoundQuery, RelationSource};
+use eddyline_protocol::RelationBody;
 use eddyline_protocol::TableWrite;
 use eddyline_protocol::catalog::{Job, JobStatus};
 use eddyline_protocol::table::KeyColumn;
@@ -86,21 +87,19 @@ fn relation(id: u32, name: &str, kind: RelationKind, keyed: bool) -> (Relation, 
         id: ObjectId(id),
         schema_name: "public".into(),
         name: name.into(),
-        kind,
+        body: match kind {
+            RelationKind::MaterializedView => RelationBody::MaterializedView("SELECT 1".into()),
+            _ => RelationBody::Table(None),
+        },
         columns,
         key: if keyed { key } else { Vec::new() },
         append_only: false,
-        spec: None,
         definition: format!("CREATE {name}"),
-        query: (kind == RelationKind::MaterializedView).then(|| "SELECT 1".into()),
+
         depends_on: Vec::new(),
         table: Some(TableId(id)),
         owner: "root".into(),
         created_ms: 1,
-        sequence: None,
-        function: None,
-        index: None,
-        subscription: None,
         needs_migration: false,
         inputs: Vec::new(),
         time: Default::default(),

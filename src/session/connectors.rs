@@ -119,7 +119,7 @@ impl ConnectorAuthorizer<'_> {
         let mut views = BTreeMap::new();
         let mut open = inputs(relation);
         while let Some(input) = open.pop() {
-            if input.kind == RelationKind::View && views.insert(input.id, input).is_none() {
+            if input.kind() == RelationKind::View && views.insert(input.id, input).is_none() {
                 open.extend(inputs(input));
             }
         }
@@ -130,7 +130,7 @@ impl ConnectorAuthorizer<'_> {
                 calls(view)
                     || inputs(view)
                         .into_iter()
-                        .any(|input| input.function.is_some() && calls(input))
+                        .any(|input| input.function().is_some() && calls(input))
             })
             .collect()
     }

@@ -75,11 +75,11 @@ impl Session {
                 format!("permission denied for schema {}", split_schema(&relation.schema_name).1);
             return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, message));
         }
-        let of = relation.subscription.as_ref().and_then(|s| catalog.relations.get(&s.of));
+        let of = relation.subscription().and_then(|s| catalog.relations.get(&s.of));
         let relation = of.map_or(relation, |of| of.as_ref());
-        if relation.table.is_none() || matches!(relation.kind, RelationKind::Index) {
+        if relation.table.is_none() || matches!(relation.kind(), RelationKind::Index) {
             let message =
-                format!("cannot subscribe to {} \"{}\"", relation.kind.name(), relation.name);
+                format!("cannot subscribe to {} \"{}\"", relation.kind().name(), relation.name);
             return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, message)
                 .with_hint("Subscribe to a table or a materialized view."));
         }

@@ -381,7 +381,9 @@ impl Frontend {
         let catalog = self.catalog();
         let own: Vec<JobId> = relations
             .iter()
-            .filter(|id| catalog.relations.get(id).is_some_and(|r| r.spec.is_some() || r.has_job()))
+            .filter(|id| {
+                catalog.relations.get(id).is_some_and(|r| r.spec().is_some() || r.has_job())
+            })
             .map(|id| (*id).into())
             .collect();
         let domains = self

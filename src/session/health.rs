@@ -31,7 +31,7 @@ pub(crate) struct FreshnessTargets(parking_lot::Mutex<HashMap<ObjectId, ParsedTa
 
 impl FreshnessTargets {
     pub fn of(&self, relation: &Arc<Relation>) -> Option<Duration> {
-        if let Some(spec) = &relation.spec {
+        if let Some(spec) = relation.spec() {
             return eddyline_connect::freshness_target(spec);
         }
         let mut known = self.0.lock();
@@ -96,7 +96,7 @@ pub(crate) async fn check_staleness(
     let relations = reads
         .iter()
         .filter_map(|id| catalog.relations.get(id))
-        .filter(|relation| relation.index.is_none());
+        .filter(|relation| relation.index().is_none());
     for (relation, health) in
         relations.filter_map(|relation| Some((relation, report.get(&relation.id)?)))
     {
@@ -110,7 +110,7 @@ pub(crate) async fn check_staleness(
             };
             let message = format!(
                 "{} \"{}\" is behind by {lag}, and max_staleness is {limit_ms} ms",
-                relation.kind.name(),
+                relation.kind().name(),
                 relation.name
             );
             return Err(Error::user(SNAPSHOT_TOO_OLD, message)

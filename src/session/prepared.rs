@@ -525,7 +525,7 @@ impl SystemTables for SessionSystemTables<'_> {
     }
 
     fn source(&self, source: &Relation) -> Result<Arc<dyn TableSource>> {
-        if let Some(spec) = source.spec.as_ref().filter(|spec| spec.has_snapshots()) {
+        if let Some(spec) = source.spec().filter(|spec| spec.has_snapshots()) {
             self.uses_session.store(true, Ordering::Relaxed);
             self.has_time.fetch_or(spec.options.contains_key("as_of"), Ordering::Relaxed);
             return Ok(self.session.iceberg_table(
@@ -535,9 +535,8 @@ impl SystemTables for SessionSystemTables<'_> {
                     .connector(source, spec)?,
             ));
         }
-        let schema = eddyline_protocol::catalog::schema_of(
-            source.spec.as_ref().map_or(&[], |spec| &spec.columns),
-        );
+        let schema =
+            eddyline_protocol::catalog::schema_of(source.spec().map_or(&[], |spec| &spec.columns));
         let frontend = self.session.frontend.clone();
         let catalog = self.session.view.stored();
         let source = source.clone();

@@ -61,7 +61,7 @@ impl Frontend {
             let Some(mut entry) = session.catalog().sink_with_new_columns(sink) else {
                 return Ok(());
             };
-            if let Some(spec) = entry.spec.as_mut().filter(|spec| spec.has_snapshots()) {
+            if let Some(spec) = entry.spec_mut().filter(|spec| spec.has_snapshots()) {
                 spec.options.insert(
                     eddyline_connect::REPEATED_COLUMNS.into(),
                     spec.columns.len().to_string(),

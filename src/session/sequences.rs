@@ -32,7 +32,7 @@ pub(crate) struct SequenceCache {
 }
 
 fn find(catalog: &Catalog, id: ObjectId) -> Result<(&Arc<Relation>, &Sequence)> {
-    let found = catalog.relations.get(&id).and_then(|r| Some((r, r.sequence.as_ref()?)));
+    let found = catalog.relations.get(&id).and_then(|r| Some((r, r.sequence()?)));
     found.ok_or_else(|| {
         Error::user(SqlState::UNDEFINED_TABLE, "the sequence was dropped concurrently")
     })

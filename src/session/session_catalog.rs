@@ -174,7 +174,7 @@ impl SessionCatalog {
         let mut known = self.projections.printed.lock().remove(&self.database).unwrap_or_default();
         let mut printed = HashMap::new();
         let mut shown = catalog.clone();
-        for relation in catalog.relations.values().filter(|relation| relation.query.is_some()) {
+        for relation in catalog.relations.values().filter(|relation| relation.query().is_some()) {
             let basis: Vec<_> = relation
                 .depends_on
                 .iter()

@@ -19,8 +19,9 @@ fn open(
     catalog: &Arc<Catalog>,
     source: &Relation,
 ) -> Result<Box<dyn SourceReader>> {
-    let AuthorizedConnector { mut spec, redactor, .. } =
-        frontend.authorizer(catalog).connector(source, &source.spec.clone().unwrap_or_default())?;
+    let AuthorizedConnector { mut spec, redactor, .. } = frontend
+        .authorizer(catalog)
+        .connector(source, &source.spec().cloned().unwrap_or_default())?;
     // A query commits no offsets, and also reads a paused source.
     spec.options.retain(|name, _| {
         !["properties.group.id", "paused", "source_rate_limit"].contains(&name.as_str())

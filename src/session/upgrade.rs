@@ -59,7 +59,7 @@ impl Frontend {
             let catalog = self.catalog_of(database);
             let changes = |old: &Arc<Relation>| {
                 let new = with_references(old, &catalog)?;
-                let relation = Box::new(Relation { query: None, ..Relation::clone(old) });
+                let relation = Box::new(old.without_query());
                 let schemas = [&old.schema_name; 2].map(String::clone);
                 let rewrite = CatalogChange::Relocate {
                     schemas,

@@ -28,7 +28,7 @@ pub const AWAITS_REBUILD: &str = "release 7d7718c planned it, and it must be reb
 pub fn repaired_defaults(table: &Relation) -> Option<(Relation, Vec<String>)> {
     const SUFFIX: &str = " IS NOT NULL";
     let mut expressions = table.columns.iter().flat_map(|c| c.default.iter().chain(&c.generated));
-    if table.kind != RelationKind::Table || !expressions.any(|text| text.ends_with(SUFFIX)) {
+    if table.kind() != RelationKind::Table || !expressions.any(|text| text.ends_with(SUFFIX)) {
         return None;
     }
     // Expressions are compared, not names: the column may have been renamed.
@@ -66,7 +66,7 @@ pub fn mark_processing_time(old: &Relation) -> Result<Option<CatalogChange>> {
     }
     let mut new = old.clone();
     new.time.watermark.iter_mut().for_each(|def| def.is_processing_time = true);
-    let graph = (new.kind == RelationKind::Table)
+    let graph = (new.kind() == RelationKind::Table)
         .then(|| table_graph(&Catalog::default(), &new, new.key.len()).map(Box::new))
         .transpose()?;
     Ok(Some(CatalogChange::AlterTable {
@@ -82,7 +82,7 @@ pub fn with_references(old: &Relation, catalog: &Catalog) -> Option<Relation> {
     if old.expressions().iter().all(|(_, expr)| expr.references.is_some()) {
         return None;
     }
-    let table = old.index.as_ref().and_then(|index| catalog.relations.get(&index.table));
+    let table = old.index().and_then(|index| catalog.relations.get(&index.table));
     let schema = DFSchema::try_from(table.map_or(old, AsRef::as_ref).schema()).ok()?;
     // A function that was dropped may come back, and must then be found. Sequence functions need a
     // session.
@@ -134,7 +134,7 @@ pub fn migrated_catalog(old: &Catalog) -> Catalog {
         let mut relation = Relation { needs_migration: false, ..Relation::clone(before) };
         let mut is_changed = relation.depends_on.iter().any(|upstream| changed.contains(upstream));
         // A table or plain view whose definition is refused today stays as it is.
-        let retyped = matches!(relation.kind, RelationKind::Table | RelationKind::View)
+        let retyped = matches!(relation.kind(), RelationKind::Table | RelationKind::View)
             .then(|| on_big_stack(|| retyped(&catalog, &relation)));
         let job = catalog.jobs.get_mut(&(*id).into()).map(Arc::make_mut);
         match (retyped, job) {
@@ -179,15 +179,15 @@ fn retyped(catalog: &Catalog, old: &Relation) -> Result<(Relation, Option<Fragme
         return Err(Error::internal("a definition does not create a relation"));
     };
     let mut new = old.clone();
-    for column in
-        new.columns.iter_mut().chain(new.spec.iter_mut().flat_map(|spec| &mut spec.columns))
-    {
+    let retype = |column: &mut ColumnDef| {
         if let Some(declared) = today.relation.columns.iter().find(|c| c.name == column.name) {
             column.data_type = eddyline_types::sql_types::legacy_storage(&declared.data_type);
         }
-    }
-    if let (Some(spec), Some(declared)) = (&mut new.spec, &today.relation.spec) {
-        spec.key = declared.key.clone();
+    };
+    new.columns.iter_mut().for_each(retype);
+    if let Some(spec) = new.spec_mut() {
+        spec.columns.iter_mut().for_each(retype);
+        today.relation.spec().into_iter().for_each(|declared| spec.key.clone_from(&declared.key));
     }
     let graph = today
         .graph

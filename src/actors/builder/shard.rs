@@ -146,7 +146,7 @@ impl ShardRegistry {
             shards: count,
             head: head.as_str().into(),
             head_label: source
-                .map_or(head, |source| format!("{} \"{}\"", source.kind.name(), source.name)),
+                .map_or(head, |source| format!("{} \"{}\"", source.kind().name(), source.name)),
             is_backfill: matches!(fragment.head, FragmentHead::Backfill { .. }),
         }
     }

@@ -15,8 +15,8 @@ use eddyline_iceberg::{
     ChangePlanner, FileSelection, IcebergTable, IcebergType, NestedField, TableLineage,
     TableScanner, TableSettings, TableSnapshot,
 };
+use eddyline_protocol::RowAction;
 use eddyline_protocol::catalog::schema_of;
-use eddyline_protocol::connector::action;
 use eddyline_protocol::{ColumnDef, ConnectorSpec};
 use eddyline_types::chunk::slice_bytes;
 use eddyline_types::{Error, Result, SqlState, sql_types};
@@ -319,13 +319,13 @@ impl SnapshotFollower {
         );
         let template = SourceBatch { unread_since_ms, ends, holds_watermark: true, ..self.empty() }
             .with_backlog([SPLIT].iter());
-        for (selections, weight) in
-            [(changes.removed, action::DELETE), (changes.added, action::PUT)]
+        for (selections, action) in
+            [(changes.removed, RowAction::Delete), (changes.added, RowAction::Put)]
         {
             self.read_rows(
                 TableScanner::new(table, fields, self.memory_bytes),
                 selections,
-                weight,
+                action,
                 &mut position,
                 &template,
             )
@@ -348,7 +348,7 @@ impl SnapshotFollower {
         &mut self,
         scanner: TableScanner,
         mut selections: Vec<FileSelection>,
-        weight: i64,
+        action: RowAction,
         position: &mut ReadPosition,
         template: &SourceBatch,
     ) -> Result<()> {
@@ -375,7 +375,7 @@ impl SnapshotFollower {
                 {
                     return Err(stopped(error));
                 }
-                let errors = rejected.into_iter().filter(|_| weight == action::PUT).map(|(row, (error, column))| {
+                let errors = rejected.into_iter().filter(|_| action == RowAction::Put).map(|(row, (error, column))| {
                     error_at(
                         &json!({"file": files[&scanned.index].1, "row": scanned.positions[start + row] + 1}),
                         "decode",
@@ -387,7 +387,8 @@ impl SnapshotFollower {
                 position.advance(scanned.index, count, |index| {
                     files.get(&index).map(|(rows, _)| *rows)
                 });
-                let weights = (weight != action::PUT).then(|| vec![weight; rows.num_rows()]);
+                let weights =
+                    (action != RowAction::Put).then(|| vec![action.weight(); rows.num_rows()]);
                 self.room = self.room.saturating_sub(slice_bytes(&rows));
                 let batch = SourceBatch {
                     rows,

@@ -10,8 +10,8 @@ use crate::debezium::ToastPlaceholder;
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow::datatypes::SchemaRef;
 use eddyline_env::watchdog;
+use eddyline_protocol::RowAction;
 use eddyline_protocol::catalog::schema_of;
-use eddyline_protocol::connector::action;
 use eddyline_protocol::{ColumnDef, ConnectorSpec};
 use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Error, Result, SqlState};
@@ -32,7 +32,7 @@ struct ColumnSlot {
     column: DatumColumn,
     is_key: bool,
     interval_fields: Option<eddyline_types::sql_types::IntervalFields>,
-    /// Its bit in [`action::keeping`], or 0.
+    /// Its bit in [`RowAction::Keep`], or 0.
     kept_bit: u64,
     default: Option<DefaultValues>,
     /// Values of the default that are not used yet, as text.
@@ -67,7 +67,7 @@ pub struct RowBatchBuilder {
     names: Vec<Option<String>>,
     has_paths: bool,
     rows: usize,
-    /// Empty while all rows are [`action::PUT`].
+    /// Empty while all rows are [`RowAction::Put`].
     actions: Vec<i64>,
     sample: FieldSample,
 }
@@ -131,7 +131,7 @@ impl RowBatchBuilder {
             sample,
             has_paths: *has_paths,
             index: *rows,
-            action: action::PUT,
+            action: RowAction::Put,
             only_key: false,
             placeholder: None,
         };
@@ -141,9 +141,9 @@ impl RowBatchBuilder {
             self.truncate(self.rows);
             return filled;
         }
-        if action != action::PUT || !self.actions.is_empty() {
-            self.actions.resize(self.rows, action::PUT);
-            self.actions.push(action);
+        if action != RowAction::Put || !self.actions.is_empty() {
+            self.actions.resize(self.rows, RowAction::Put.weight());
+            self.actions.push(action.weight());
         }
         self.rows += 1;
         Ok(())
@@ -174,9 +174,9 @@ impl RowBatchBuilder {
         self.rows = rows;
     }
 
-    /// Changes the action of a row that is not an [`action::PUT`].
-    pub(crate) fn set_action(&mut self, row: usize, action: i64) {
-        self.actions[row] = action;
+    /// Changes the action of a row that is not an [`RowAction::Put`].
+    pub(crate) fn set_action(&mut self, row: usize, action: RowAction) {
+        self.actions[row] = action.weight();
     }
 
     /// Whether the last two rows have the same key.
@@ -192,7 +192,7 @@ impl RowBatchBuilder {
         self.finish_changes().map(|(rows, _)| rows)
     }
 
-    /// The same with each row's [`action`], unless all are [`action::PUT`].
+    /// The same with each row's action as a weight, unless all are [`RowAction::Put`].
     pub fn finish_changes(&mut self) -> Result<(RecordBatch, Option<Vec<i64>>)> {
         let options =
             RecordBatchOptions::new().with_row_count(Some(std::mem::take(&mut self.rows)));
@@ -219,7 +219,7 @@ pub struct RowBuilder<'a> {
     sample: &'a mut FieldSample,
     has_paths: bool,
     index: usize,
-    action: i64,
+    action: RowAction,
     /// Only unset key columns are read.
     only_key: bool,
     placeholder: Option<ToastPlaceholder>,
@@ -361,7 +361,7 @@ impl<'a> RowBuilder<'a> {
     #[cold]
     pub(crate) fn keep(&mut self, at: usize) -> Result<(), RecordError> {
         let bit = self.slots[at].kept_bit;
-        self.action = action::keeping(action::kept(self.action) | bit);
+        self.action = self.action.keeping(bit);
         self.set_by(at, |column| {
             if bit == 0 {
                 let error = Error::user(
@@ -401,22 +401,23 @@ impl<'a> RowBuilder<'a> {
         self.placeholder.is_some()
     }
 
-    pub(crate) fn action(&self) -> i64 {
+    pub(crate) fn action(&self) -> RowAction {
         self.action
     }
 
-    pub(crate) fn set_action(&mut self, action: i64) {
+    pub(crate) fn set_action(&mut self, action: RowAction) {
         self.action = action;
     }
 
     /// Makes the row a delete, of which only the key is read.
     pub(crate) fn delete(&mut self) {
-        (self.action, self.only_key) = (action::DELETE, true);
+        self.action = RowAction::Delete;
+        self.only_key = true;
     }
 
     /// Turns the row into a TRUNCATE.
     pub(crate) fn truncate_table(&mut self) {
-        self.action = action::TRUNCATE;
+        self.action = RowAction::Truncate;
     }
 
     /// Key columns without a value.
@@ -449,13 +450,14 @@ impl<'a> RowBuilder<'a> {
 
     #[inline]
     fn complete(&mut self) -> Result<(), RecordError> {
-        self.sample.records += u64::from(!matches!(self.action, action::DELETE | action::TRUNCATE));
+        self.sample.records +=
+            u64::from(!matches!(self.action, RowAction::Delete | RowAction::Truncate));
         for slot in self.slots.iter_mut().filter(|slot| slot.column.len() == self.index) {
             match self.action {
-                action::DELETE if slot.is_key => {
+                RowAction::Delete if slot.is_key => {
                     slot.column.push_null().map_err(|error| slot.column.problem(error))?
                 }
-                action::DELETE | action::TRUNCATE => slot.column.push_blank(),
+                RowAction::Delete | RowAction::Truncate => slot.column.push_blank(),
                 _ => slot.push_default().map_err(|error| slot.column.problem(error))?,
             }
         }

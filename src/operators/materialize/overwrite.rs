@@ -5,7 +5,7 @@
 //! -old +new, and the barrier writes the epoch's net change. This needs the old rows, so a chunk's
 //! non-resident keys are read before it is applied.
 //!
-//! A row from a connector may also be partial or stand for TRUNCATE: see [`action`].
+//! A row from a connector may also be partial or stand for TRUNCATE: see action as a weight.
 
 use super::PartialRows;
 use crate::linear::RowIdGenerator;
@@ -17,7 +17,7 @@ use crate::state::write::StateTable;
 use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows};
 use arrow::array::{ArrayRef, AsArray, BooleanArray};
 use arrow::datatypes::{DataType, Int64Type};
-use eddyline_protocol::connector::action;
+use eddyline_protocol::RowAction;
 use eddyline_protocol::{Barrier, BarrierKind, TableDesc};
 use eddyline_types::key::{canonical, sorted};
 use eddyline_types::{Chunk, Error, Result};
@@ -129,7 +129,7 @@ impl OverwriteMaterializer {
         let weights = chunk.weights().filter(|_| self.partial.is_some()).unwrap_or_default();
         (self.input, self.rest) = match weights
             .iter()
-            .position(|weight| *weight == action::TRUNCATE)
+            .position(|weight| *weight == RowAction::Truncate.weight())
         {
             None => (Some(chunk), None),
             Some(0) => {
@@ -161,7 +161,10 @@ impl OverwriteMaterializer {
             TruncatePhase::Deleting(mut left) => {
                 let rows = left.split_off(left.len().saturating_sub(OUTPUT_ROWS));
                 let batch = self.table.batch(self.rows.gather_all(&rows)?, rows.len())?;
-                self.apply(&Chunk::new(batch, vec![action::DELETE; rows.len()].into())?)?;
+                self.apply(&Chunk::new(
+                    batch,
+                    vec![RowAction::Delete.weight(); rows.len()].into(),
+                )?)?;
                 self.truncation = Some(TruncatePhase::Deleting(left));
             }
         }

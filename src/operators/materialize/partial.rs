@@ -5,8 +5,8 @@ use crate::linear::{FilterOperator, ProjectOperator};
 use crate::{OpContext, Operator, OperatorStep, row_errors};
 use arrow::array::{ArrayRef, BooleanArray};
 use arrow::compute::interleave;
+use eddyline_protocol::RowAction;
 use eddyline_protocol::cdc::INCLUDE_TIMESTAMP;
-use eddyline_protocol::connector::action;
 use eddyline_protocol::error_record::MAX_RECORDS_PER_EPOCH;
 use eddyline_protocol::{ErrorRecord, FragmentGraph, FragmentHead, OperatorKind, TableDesc};
 use eddyline_types::{Chunk, Result, SqlState};
@@ -14,7 +14,7 @@ use std::collections::{BTreeSet, HashMap};
 
 /// Completes the partial rows of one table.
 pub struct PartialRows {
-    /// Stored columns, in the order of the bits of [`action::keeping`].
+    /// Stored columns, in the order of the bits of [`RowAction::Keep`].
     keepable: Vec<usize>,
     /// The stored position of each of the connector's columns.
     read: Vec<usize>,
@@ -75,7 +75,10 @@ impl PartialRows {
         self.commit_time.is_some_and(|at| chunk.batch().column(at).null_count() > 0)
             || chunk.weights().is_some_and(|weights| {
                 weights.iter().any(|weight| {
-                    action::kept(*weight) != 0 || action::also_kept(*weight).is_some()
+                    matches!(
+                        RowAction::of_weight(*weight),
+                        RowAction::Keep { .. } | RowAction::AlsoKeep { .. }
+                    )
                 })
             })
     }
@@ -92,7 +95,8 @@ impl PartialRows {
         before: &[ArrayRef],
         cx: &mut OpContext,
     ) -> Result<Chunk> {
-        let further = |row: usize| action::also_kept(chunk.weight(row));
+        let action = |row: usize| RowAction::of_weight(chunk.weight(row));
+        let further = |row: usize| action(row).also_kept();
         let others: BTreeSet<usize> = (0..keys.len())
             .filter_map(further)
             .flat_map(|(columns, _)| columns)
@@ -109,15 +113,15 @@ impl PartialRows {
         let mut moved = None;
         let mut is_whole = Vec::from_iter((0..keys.len()).map(|row| further(row).is_none()));
         for (row, key) in keys.iter().enumerate() {
-            let kept = action::kept(chunk.weight(row));
-            let mut is_optional = action::is_optional(chunk.weight(row));
+            let kept = action(row).kept();
+            let mut is_optional = matches!(action(row), RowAction::Keep { is_optional: true, .. });
             let mut also_kept = BTreeSet::new();
             for (columns, may_be_missing) in (row + 1..keys.len()).map_while(further) {
                 also_kept.extend(columns.map(|at| self.read[at]));
                 is_optional = may_be_missing;
             }
             let (old_key, old_row) = moved.take().unwrap_or((key, last.get(key).copied()));
-            moved = (chunk.weight(row) == action::MOVE).then_some((old_key, old_row));
+            moved = (action(row) == RowAction::Move).then_some((old_key, old_row));
             for (bit, picks) in picks.iter_mut().enumerate() {
                 let is_kept = if bit < self.keepable.len() {
                     kept >> bit & 1 == 1
@@ -166,8 +170,9 @@ impl PartialRows {
         // Large values come out in several parts.
         let mut parts = Vec::new();
         while let OperatorStep::Emit(part) = project.step(cx)? {
-            let actions =
-                Vec::from_iter((0..part.num_rows()).map(|row| part.weight(row).min(action::PUT)));
+            let actions = Vec::from_iter(
+                (0..part.num_rows()).map(|row| part.weight(row).min(RowAction::Put.weight())),
+            );
             parts.push(
                 self.checks.iter().try_fold(
                     Chunk::new(part.batch().clone(), actions.into())?,

@@ -26,7 +26,7 @@ impl BoundInput {
         BoundInput {
             id: input.id,
             schema: split_schema(&input.schema_name).1.to_owned(),
-            name: input.function.as_ref().map_or(&input.name, |function| &function.name).clone(),
+            name: input.function().map_or(&input.name, |function| &function.name).clone(),
             columns: visible
                 .filter_map(|(position, column)| {
                     Some((column.name_for(reader)?.to_owned(), position))
@@ -49,7 +49,7 @@ impl Catalog {
             .depends_on
             .iter()
             .filter_map(|id| self.relations.get(id))
-            .filter(|input| input.index.is_none());
+            .filter(|input| input.index().is_none());
         inputs.map(|input| BoundInput::of(input, reader)).collect()
     }
 
@@ -57,7 +57,7 @@ impl Catalog {
     pub fn store_bound_inputs(&mut self) {
         let before = self.clone();
         self.relations.update_where(
-            |relation| relation.query.is_some(),
+            |relation| relation.query().is_some(),
             |relation| relation.inputs = before.inputs_of(relation).into_owned(),
         );
     }

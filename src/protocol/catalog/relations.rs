@@ -25,9 +25,9 @@ impl RelationKey {
     fn all_of(relation: &Relation) -> impl Iterator<Item = Self> {
         std::iter::once(Self::name(&relation.name))
             .chain(relation.depends_on.iter().copied().map(Self::DependsOn))
-            .chain(relation.index.iter().map(|index| Self::IndexOf(index.table)))
+            .chain(relation.index().into_iter().map(|index| Self::IndexOf(index.table)))
             .chain(relation.rules.foreign_keys.iter().map(|key| Self::ForeignKeyTo(key.parent)))
-            .chain(relation.subscription.iter().map(|_| Self::Subscription))
+            .chain(relation.subscription().into_iter().map(|_| Self::Subscription))
     }
 }
 

@@ -314,7 +314,7 @@ impl Catalog {
     /// Copies the watermark options of a source into the plans that read it.
     pub fn propagate_watermark(&mut self, source: ObjectId) {
         let source =
-            self.relations.get(&source).filter(|relation| relation.kind == RelationKind::Source);
+            self.relations.get(&source).filter(|relation| relation.kind() == RelationKind::Source);
         let Some((source, def)) =
             source.and_then(|source| Some((source.id, source.time.watermark.as_ref()?)))
         else {

@@ -6,6 +6,7 @@
 //! Statements in the table's queue are told to retry.
 
 use super::commit::ChangeOrigin;
+use super::domain::BarrierFlow;
 use super::domain::DomainPhase;
 use super::recovery::quarantined;
 use super::{BarrierCoordinator, MetaReply, OpId, ReplyTicket, shutting_down};
@@ -141,12 +142,12 @@ impl BarrierCoordinator {
                     return None;
                 }
                 let domain = self.domains.get_mut(&id)?;
-                (domain.locked, domain.hold, domain.last_checkpoint) = (Some(op), true, true);
+                domain.lock_for(op, BarrierFlow::LastCheckpoint);
                 self.set_alter(op, AlterState::Draining(id));
                 None
             }
             AlterState::Draining(id) => {
-                if self.domains.get(&id).is_some_and(|d| !d.last_checkpoint && d.drained()) {
+                if self.domains.get(&id).is_some_and(super::BarrierDomain::has_stopped) {
                     match self.alters.get_mut(&op)?.change.take() {
                         Some(change) => {
                             self.pending
@@ -186,7 +187,7 @@ impl BarrierCoordinator {
         self.set_alter(op, AlterState::Restarting);
         // A domain that failed meanwhile is built with the new plan anyway.
         if let Some(id) = held.filter(|id| {
-            self.domains.get(id).is_some_and(|d| d.locked == Some(op) && d.is_running())
+            self.domains.get(id).is_some_and(|d| d.locked() == Some(op) && d.is_running())
         }) {
             self.unlock(id, op);
             self.restart_domain(id);
@@ -211,8 +212,11 @@ impl BarrierCoordinator {
     /// Resets and rebuilds a domain whose epochs are all committed.
     pub(super) fn restart_domain(&mut self, id: DomainId) {
         let Some(domain) = self.domains.get_mut(&id) else { return };
-        (domain.phase, domain.since_us) = (DomainPhase::Failing, self.now.mono_us);
-        (domain.requested, domain.dirty, domain.stalled) = (false, false, None);
+        domain.phase = DomainPhase::Failing;
+        domain.since_us = self.now.mono_us;
+        domain.requested = false;
+        domain.dirty = false;
+        domain.stalled = None;
         let tickets = std::mem::take(&mut domain.request_tickets);
         self.part_done(&tickets, None);
         self.reset_domain(id);

@@ -1,6 +1,7 @@
 //! Barrier scheduling, and the handling of collected and uploaded barriers.
 
 use super::domain::{BarrierDomain, DomainPhase, InFlightBarrier, PendingCheckpoint};
+use super::domain::{BarrierFlow, LockMode, SourceState};
 use super::{BARRIER_HISTORY_LEN, BarrierCoordinator, OpId};
 use crate::placement;
 use crate::status::BarrierRecord;
@@ -54,7 +55,7 @@ impl BarrierCoordinator {
         };
         let Some(domain) = self.domains.get_mut(&id) else { return };
         if plan.attaches.is_some() {
-            domain.joining = None;
+            domain.set_mode(LockMode::Plain);
         }
         let is_flush = plan.kind == BarrierKind::Checkpoint && !domain.request_tickets.is_empty();
         domain.scope.is_full |= is_flush
@@ -73,8 +74,8 @@ impl BarrierCoordinator {
             mutation: plan.mutation.map(Arc::new),
         };
         match barrier.mutation.as_deref() {
-            Some(BarrierMutation::Pause) => domain.paused = true,
-            Some(BarrierMutation::Resume) => domain.paused = false,
+            Some(BarrierMutation::Pause) => domain.sources = SourceState::Paused,
+            Some(BarrierMutation::Resume) => domain.sources = SourceState::Running,
             Some(BarrierMutation::Attach { .. } | BarrierMutation::Drop { .. }) | None => {}
         }
         let checkpoint = plan.kind == BarrierKind::Checkpoint;
@@ -90,7 +91,11 @@ impl BarrierCoordinator {
             tickets: if checkpoint { std::mem::take(&mut domain.request_tickets) } else { vec![] },
         });
         if checkpoint {
-            (domain.requested, domain.last_checkpoint) = (false, false);
+            domain.requested = false;
+            if domain.flow == BarrierFlow::LastCheckpoint {
+                domain.flow =
+                    if self.stopping.is_some() { BarrierFlow::Open } else { BarrierFlow::Held };
+            }
             domain.dirty = false;
             domain.group.checkpoint_injected();
             domain.last_checkpoint_us = self.now.mono_us;
@@ -135,11 +140,11 @@ impl BarrierCoordinator {
                 ..BarrierPlan::of(BarrierKind::Plain)
             });
         }
-        if domain.hold {
-            return (domain.last_checkpoint && !domain.checkpoint_in_flight())
+        if domain.flow != BarrierFlow::Open {
+            return (domain.flow == BarrierFlow::LastCheckpoint && !domain.checkpoint_in_flight())
                 .then(|| BarrierPlan::of(BarrierKind::Checkpoint));
         }
-        if !domain.dropping.is_empty() && domain.locked.is_none() {
+        if !domain.dropping.is_empty() && domain.locked().is_none() {
             let mutation =
                 BarrierMutation::Drop { jobs: domain.dropping.iter().copied().collect() };
             let drops = domain.dropping.clone();
@@ -149,15 +154,17 @@ impl BarrierCoordinator {
                 ..BarrierPlan::of(BarrierKind::Plain)
             });
         }
-        if domain.paused != self.should_pause(domain) {
-            let mut plan = BarrierPlan::of(BarrierKind::Plain);
-            plan.mutation =
-                Some(if domain.paused { BarrierMutation::Resume } else { BarrierMutation::Pause });
-            return Some(plan);
+        let mutation = match (domain.sources, self.should_pause(domain)) {
+            (SourceState::Running | SourceState::Mixed, true) => Some(BarrierMutation::Pause),
+            (SourceState::Paused | SourceState::Mixed, false) => Some(BarrierMutation::Resume),
+            (SourceState::Paused, true) | (SourceState::Running, false) => None,
+        };
+        if mutation.is_some() {
+            return Some(BarrierPlan { mutation, ..BarrierPlan::of(BarrierKind::Plain) });
         }
         let is_delayed =
             domain.group.delayed_until_us(self.now.mono_us).is_some() && self.stopping.is_none();
-        if domain.requested && !domain.is_gated && !domain.checkpoint_in_flight() && !is_delayed {
+        if domain.requested && !domain.is_gated() && !domain.checkpoint_in_flight() && !is_delayed {
             return Some(BarrierPlan::of(BarrierKind::Checkpoint));
         }
         let is_checkpoint_due =
@@ -210,7 +217,7 @@ impl BarrierCoordinator {
     fn checkpoint_due_us(&self, id: DomainId) -> Option<u64> {
         let domain = self.domains.get(&id)?;
         // An active domain counts as dirty: what entered since the last barrier is not known yet.
-        let wanted = (domain.dirty || domain.active()) && !domain.is_gated;
+        let wanted = (domain.dirty || domain.active()) && !domain.is_gated();
         (wanted && domain.checkpoints.len() < self.config.max_checkpoints).then_some(
             self.next_tick(
                 id,
@@ -222,7 +229,7 @@ impl BarrierCoordinator {
 
     /// Whether a job of the domain waits for its backfill.
     fn is_creating(&self, id: DomainId) -> bool {
-        let joining = self.domains.get(&id).and_then(|domain| domain.joining);
+        let joining = self.domains.get(&id).and_then(|domain| domain.joining());
         let mut jobs = self
             .creates
             .values()
@@ -233,7 +240,7 @@ impl BarrierCoordinator {
     /// The create that is ready to attach its job, with the mutation.
     fn ready_to_attach(&self, id: DomainId) -> Option<(OpId, BarrierMutation)> {
         let domain = self.domains.get(&id)?;
-        let op = domain.locked?;
+        let op = domain.locked()?;
         let create = self.creates.get(&op).filter(|c| c.is_attaching())?;
         let job = &self.jobs.get(&create.job?)?.job;
         // A job that only names its upstream still needs a barrier of its own to start with.
@@ -287,7 +294,7 @@ impl BarrierCoordinator {
                 tickets: collecting.tickets,
             });
         }
-        let is_shown = !domain.is_gated;
+        let is_shown = !domain.is_gated();
         for job in collecting.jobs.iter().filter(|_| is_shown) {
             if let Some(state) = self.jobs.get_mut(job).filter(|state| state.quarantined.is_none())
             {
@@ -403,7 +410,7 @@ impl BarrierCoordinator {
                 }
                 domain.eager |= !needs_checkpoint
                     || (now_us < domain.contended_until_us && domain.group.is_slow())
-                    || domain.is_gated;
+                    || domain.is_gated();
             }
         }
     }

@@ -5,6 +5,7 @@
 //! the request. A lease prevents a split until [`COLOCATION_LEASE_US`] after the last such
 //! transaction. A failure splits the domain at once: the rebuild starts from an atomic commit.
 
+use super::domain::BarrierFlow;
 use super::recovery::quarantined;
 use super::{BarrierCoordinator, MetaReply, OpId, ReplyTicket, shutting_down};
 use eddyline_types::{DomainId, Epoch, Error, JobId, Result, SqlState};
@@ -116,7 +117,7 @@ impl BarrierCoordinator {
                 } else if self.are_free(&domains) {
                     for id in &domains {
                         if let Some(domain) = self.domains.get_mut(id) {
-                            (domain.locked, domain.hold) = (Some(op), true);
+                            domain.lock_for(op, BarrierFlow::Held);
                         }
                     }
                     self.set_colocation(op, ColocateState::Draining(domains));

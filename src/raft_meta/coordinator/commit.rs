@@ -131,7 +131,7 @@ impl BarrierCoordinator {
         origins: &mut Vec<ChangeOrigin>,
     ) {
         let is_uploaded = |d: &super::BarrierDomain| {
-            d.is_gated && d.is_running() && d.checkpoints.iter().any(|c| c.delta.is_some())
+            d.is_gated() && d.is_running() && d.checkpoints.iter().any(|c| c.delta.is_some())
         };
         let mut gated = if self.domains.get(&id).is_some_and(is_uploaded) {
             self.take_gated_changes(id)

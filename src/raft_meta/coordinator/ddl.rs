@@ -6,6 +6,7 @@
 //! checks dependents) -> a barrier ends the shards -> split what fell apart.
 
 use super::commit::ChangeOrigin;
+use super::domain::{BarrierFlow, LockMode};
 use super::domain::{DomainPhase, JobState};
 use super::recovery::quarantined;
 use super::{
@@ -319,7 +320,7 @@ impl BarrierCoordinator {
         let free = |id: &DomainId| {
             self.domains.get(id).is_some_and(|d| {
                 d.is_running()
-                    && d.locked.is_none()
+                    && d.locked().is_none()
                     && d.dropping.is_empty()
                     && !d.split
                     && d.builds == 0
@@ -332,8 +333,7 @@ impl BarrierCoordinator {
         let single = ids.len() == 1;
         for id in &ids {
             if let Some(domain) = self.domains.get_mut(id) {
-                domain.locked = Some(op);
-                domain.hold = !single;
+                domain.lock_for(op, if single { BarrierFlow::Open } else { BarrierFlow::Held });
             }
         }
         match ids.first().copied().filter(|_| single) {
@@ -343,10 +343,9 @@ impl BarrierCoordinator {
     }
 
     pub(super) fn unlock(&mut self, id: DomainId, op: OpId) {
-        if let Some(domain) = self.domains.get_mut(&id).filter(|d| d.locked == Some(op)) {
-            domain.locked = None;
-            (domain.hold, domain.last_checkpoint, domain.is_gated) = (false, false, false);
-            domain.joining = None;
+        if let Some(domain) = self.domains.get_mut(&id).filter(|d| d.locked() == Some(op)) {
+            domain.lock = None;
+            domain.flow = BarrierFlow::Open;
             self.progress = true;
         }
     }
@@ -358,7 +357,7 @@ impl BarrierCoordinator {
             return;
         };
         domain.jobs.insert(job);
-        domain.joining = Some(job);
+        domain.set_mode(LockMode::Joining(job));
         domain.builds += 1;
         state.domain = Some(id);
         let attempt = domain.attempt;
@@ -422,7 +421,7 @@ impl BarrierCoordinator {
         let (domain, nothing_to_fill) =
             (state.domain, state.job.graph.backfills().next().is_none());
         if let Some(domain) = self.domain_of(job) {
-            domain.locked = None;
+            domain.lock = None;
             domain.creating_rounds = 0;
             domain.scope.wake([job]);
         }
@@ -434,7 +433,9 @@ impl BarrierCoordinator {
     /// Releases the lock on a failed domain. A new job that has already joined it is handled in
     /// `settle`.
     pub(super) fn release_locks(&mut self, id: DomainId) {
-        let Some(op) = self.domains.get_mut(&id).and_then(|d| d.locked.take()) else { return };
+        let Some(op) = self.domains.get_mut(&id).and_then(|d| Some(d.lock.take()?.op)) else {
+            return;
+        };
         self.release_colocation(op);
         self.release_alter(op);
         self.release_gate(op);
@@ -581,8 +582,12 @@ impl BarrierCoordinator {
             return;
         }
         let Some(op) = self.remove_job(job).and_then(|j| j.creating) else { return };
-        let locked: Vec<DomainId> =
-            self.domains.iter().filter(|(_, d)| d.locked == Some(op)).map(|(id, _)| *id).collect();
+        let locked: Vec<DomainId> = self
+            .domains
+            .iter()
+            .filter(|(_, d)| d.locked() == Some(op))
+            .map(|(id, _)| *id)
+            .collect();
         for id in locked {
             self.unlock(id, op);
         }

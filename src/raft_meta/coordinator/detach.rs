@@ -21,7 +21,7 @@ impl BarrierCoordinator {
         };
         let cut =
             &placement::downstream(&domain.jobs, job, |j| self.upstream(j)) - &domain.dropping;
-        let is_joining = domain.joining.is_some_and(|joining| cut.contains(&joining));
+        let is_joining = domain.joining().is_some_and(|joining| cut.contains(&joining));
         let is_tentative = self.rewired_catalog(id).is_some();
         if is_tentative
             || !domain.is_running()

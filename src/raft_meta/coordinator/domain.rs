@@ -31,6 +31,42 @@ pub(super) enum DomainPhase {
     Settling,
 }
 
+/// Which barriers a domain gets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum BarrierFlow {
+    Open,
+    /// One more checkpoint, after which it is held.
+    LastCheckpoint,
+    /// None, so that it drains.
+    Held,
+}
+
+/// The operation that has a domain to itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct DomainLock {
+    pub op: OpId,
+    pub mode: LockMode,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LockMode {
+    /// It only keeps other operations out.
+    Plain,
+    /// A commit gate holds back the checkpoints and the collected frontier.
+    Gated,
+    /// This job is built but not attached: no barriers go to it.
+    Joining(JobId),
+}
+
+/// What the sources were last told.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SourceState {
+    Running,
+    Paused,
+    /// Domains in both states were merged.
+    Mixed,
+}
+
 /// The barrier that is not yet collected.
 #[derive(Clone, Debug)]
 pub(super) struct InFlightBarrier {
@@ -82,16 +118,8 @@ pub(super) struct BarrierDomain {
     pub merged_at: Epoch,
     pub collecting: Option<InFlightBarrier>,
     pub checkpoints: VecDeque<PendingCheckpoint>,
-    /// The operation that holds the domain's lock.
-    pub locked: Option<OpId>,
-    /// Barriers are held so that the domain drains.
-    pub hold: bool,
-    /// Allows one more checkpoint while held.
-    pub last_checkpoint: bool,
-    /// A commit gate holds back its checkpoints and its collected frontier.
-    pub is_gated: bool,
-    /// The job that is built but not attached: no barriers go to it.
-    pub joining: Option<JobId>,
+    pub lock: Option<DomainLock>,
+    pub flow: BarrierFlow,
     /// Dropped from the catalog; shards still run.
     pub dropping: BTreeSet<JobId>,
     pub dropping_since_us: Option<u64>,
@@ -112,8 +140,7 @@ pub(super) struct BarrierDomain {
     pub creating_rounds: u32,
     pub last_barrier_us: u64,
     pub last_checkpoint_us: u64,
-    /// The pause state last sent to the sources.
-    pub paused: bool,
+    pub sources: SourceState,
     pub failures: u32,
     /// Failures since the last commit that an unavailable dependency caused.
     pub outages: u32,
@@ -144,11 +171,8 @@ impl BarrierDomain {
             merged_at: Epoch::ZERO,
             collecting: None,
             checkpoints: VecDeque::new(),
-            locked: None,
-            hold: false,
-            last_checkpoint: false,
-            is_gated: false,
-            joining: None,
+            lock: None,
+            flow: BarrierFlow::Open,
             dropping: BTreeSet::new(),
             dropping_since_us: None,
             split: false,
@@ -161,13 +185,44 @@ impl BarrierDomain {
             creating_rounds: 0,
             last_barrier_us: 0,
             last_checkpoint_us: 0,
-            paused: false,
+            sources: SourceState::Running,
             failures: 0,
             outages: 0,
             stalled: None,
             stall_ended_us: 0,
             last_error: None,
         }
+    }
+
+    pub fn lock_for(&mut self, op: OpId, flow: BarrierFlow) {
+        self.lock = Some(DomainLock { op, mode: LockMode::Plain });
+        self.flow = flow;
+    }
+
+    /// Changes the mode of its lock, if it has one.
+    pub fn set_mode(&mut self, mode: LockMode) {
+        self.lock.iter_mut().for_each(|lock| lock.mode = mode);
+    }
+
+    /// The operation that holds its lock.
+    pub fn locked(&self) -> Option<OpId> {
+        Some(self.lock?.op)
+    }
+
+    pub fn is_gated(&self) -> bool {
+        self.lock.is_some_and(|lock| lock.mode == LockMode::Gated)
+    }
+
+    pub fn joining(&self) -> Option<JobId> {
+        match self.lock?.mode {
+            LockMode::Joining(job) => Some(job),
+            LockMode::Plain | LockMode::Gated => None,
+        }
+    }
+
+    /// Whether its last checkpoint, if it was to get one, has been injected and all is committed.
+    pub fn has_stopped(&self) -> bool {
+        self.flow != BarrierFlow::LastCheckpoint && self.drained()
     }
 
     pub fn is_running(&self) -> bool {

@@ -5,6 +5,7 @@
 //! the restart epoch determined.
 
 use super::commit::ChangeOrigin;
+use super::domain::BarrierFlow;
 use super::domain::{BarrierDomain, DomainPhase, JobState};
 use super::waiters::rolled_back;
 use super::{
@@ -56,13 +57,13 @@ impl BarrierCoordinator {
         tracing::warn!(domain = id.0, job = job.map(|j| j.0), %error, "domain failed, rolling back");
         domain.failures += u32::from(counts);
         domain.outages += u32::from(error.kind() == ErrorKind::Unavailable);
-        (domain.stalled, domain.last_checkpoint) = (None, false);
+        domain.stalled = None;
         let undone = rolled_back(Some(&error));
         let reason = error.clone();
         domain.last_error = Some((job, error));
         domain.phase = DomainPhase::Failing;
         domain.since_us = self.now.mono_us;
-        domain.hold = false;
+        domain.flow = BarrierFlow::Open;
         let mut tickets = std::mem::take(&mut domain.request_tickets);
         tickets.extend(domain.collecting.take().into_iter().flat_map(|c| c.tickets));
         for checkpoint in domain.checkpoints.iter_mut().filter(|c| !c.proposed) {
@@ -372,7 +373,7 @@ impl BarrierCoordinator {
                 let upload = domain.upload_since_us().map(|since| since + limit_us);
                 let drop = domain.dropping_since_us.map(|since| since + DROP_TIMEOUT_US);
                 let idle = domain.collecting.is_none()
-                    && !domain.hold
+                    && domain.flow == BarrierFlow::Open
                     && domain.is_running()
                     && self.stopping.is_none();
                 let barrier = if idle { self.barrier_due_us(id) } else { None };

@@ -15,6 +15,7 @@
 
 use super::ddl::not_running;
 use super::domain::BarrierDomain;
+use super::domain::{BarrierFlow, DomainLock, LockMode};
 use super::recovery::quarantined;
 use super::waiters::rolled_back;
 use super::{BarrierCoordinator, MetaReply, OpId, ReplyTicket, shutting_down};
@@ -119,7 +120,8 @@ impl BarrierCoordinator {
                 let Some(id) = gate.state.held() else { return };
                 (gate.ticket, gate.state) = (Some(ticket), GateState::Closed(id, changes));
                 if let Some(domain) = self.domains.get_mut(&id) {
-                    (domain.hold, domain.last_checkpoint, domain.requested) = (true, true, true);
+                    domain.flow = BarrierFlow::LastCheckpoint;
+                    domain.requested = true;
                     domain.scope.wake(gate.jobs.iter().copied());
                 }
             }
@@ -151,8 +153,8 @@ impl BarrierCoordinator {
     pub(super) fn is_spilling(&self, id: DomainId) -> bool {
         self.domains
             .get(&id)
-            .filter(|domain| domain.is_gated)
-            .and_then(|domain| self.gates.get(&domain.locked?))
+            .filter(|domain| domain.is_gated())
+            .and_then(|domain| self.gates.get(&domain.locked()?))
             .is_some_and(|gate| gate.spills)
     }
 
@@ -161,7 +163,7 @@ impl BarrierCoordinator {
     pub(super) fn pace_differences(&mut self, id: DomainId, backfilled: &[JobId]) {
         let Some(domain) = self.domains.get_mut(&id) else { return };
         let Some(gate) = domain
-            .locked
+            .locked()
             .and_then(|op| self.gates.get_mut(&op))
             .filter(|gate| !gate.unfinished.is_empty())
         else {
@@ -174,7 +176,7 @@ impl BarrierCoordinator {
                     .get(job)
                     .is_some_and(|job| job.quarantined.is_none() && job.creating.is_none())
         });
-        domain.hold = false;
+        domain.flow = BarrierFlow::Open;
         domain.eager = true;
         domain.scope.wake(gate.jobs.iter().copied());
         self.progress = true;
@@ -183,7 +185,7 @@ impl BarrierCoordinator {
     /// Whether new rows would have to wait in memory for a difference.
     pub(super) fn has_unfinished_differences(&self, domain: &BarrierDomain) -> bool {
         domain
-            .locked
+            .locked()
             .and_then(|op| self.gates.get(&op))
             .is_some_and(|gate| !gate.unfinished.is_empty())
     }
@@ -221,10 +223,11 @@ impl BarrierCoordinator {
             GateState::Waiting => {
                 let Some(id) = self.free_domain(gate)? else { return Ok(()) };
                 let Some(domain) = self.domains.get_mut(&id) else { return Ok(()) };
-                domain.locked = Some(op);
-                domain.is_gated = gate.rewiring.is_empty() && !gate.spills;
-                domain.hold |= !domain.is_gated;
-                domain.last_checkpoint |= !domain.is_gated;
+                if gate.rewiring.is_empty() && !gate.spills {
+                    domain.lock = Some(DomainLock { op, mode: LockMode::Gated });
+                } else {
+                    domain.lock_for(op, BarrierFlow::LastCheckpoint);
+                }
                 GateState::Draining(id)
             }
             GateState::Draining(id)
@@ -235,15 +238,13 @@ impl BarrierCoordinator {
             GateState::Draining(id) if gate.rewiring.is_empty() && !gate.spills => {
                 self.admit_rows(op, id)
             }
-            GateState::Draining(id)
-                if self.domains.get(&id).is_none_or(|d| d.last_checkpoint || !d.drained()) =>
-            {
+            GateState::Draining(id) if self.domains.get(&id).is_none_or(|d| !d.has_stopped()) => {
                 return Ok(());
             }
             GateState::Draining(id) if gate.rewiring.is_empty() => {
                 if let Some(domain) = self.domains.get_mut(&id) {
-                    domain.hold = false;
-                    domain.is_gated = true;
+                    domain.flow = BarrierFlow::Open;
+                    domain.set_mode(LockMode::Gated);
                 }
                 self.admit_rows(op, id)
             }
@@ -274,7 +275,7 @@ impl BarrierCoordinator {
             if let GateState::Open(id) = gate.state
                 && let Some(domain) = self.domains.get_mut(&id)
             {
-                domain.hold = false;
+                domain.flow = BarrierFlow::Open;
                 domain.scope.wake(gate.jobs.iter().copied());
             }
         }
@@ -311,7 +312,7 @@ impl BarrierCoordinator {
 
     /// The uncommitted plans that a domain runs behind its gate.
     pub(super) fn rewired_catalog(&self, id: DomainId) -> Option<Arc<Catalog>> {
-        self.gates.get(&self.domains.get(&id)?.locked?)?.rewired.clone()
+        self.gates.get(&self.domains.get(&id)?.locked()?)?.rewired.clone()
     }
 
     /// Schedules the rebuild of a domain that was reset for rewiring: whole, locked and gated.
@@ -320,15 +321,14 @@ impl BarrierCoordinator {
         let Some(old) = self.rewired_catalog(id).and_then(|_| self.domains.remove(&id)) else {
             return false;
         };
-        let BarrierDomain { jobs, locked, dropping, request_tickets, .. } = old;
+        let BarrierDomain { jobs, lock, dropping, request_tickets, .. } = old;
         self.domains.insert(
             id,
             BarrierDomain {
-                locked,
+                lock: lock.map(|lock| DomainLock { mode: LockMode::Gated, ..lock }),
                 dropping,
                 request_tickets,
-                is_gated: true,
-                hold: true,
+                flow: BarrierFlow::Held,
                 split: true,
                 ..BarrierDomain::new(jobs)
             },
@@ -442,7 +442,7 @@ impl BarrierCoordinator {
         let is_held = self
             .domains
             .get(&id)
-            .is_some_and(|domain| domain.locked == Some(op) && domain.is_running());
+            .is_some_and(|domain| domain.locked() == Some(op) && domain.is_running());
         self.unlock(id, op);
         match jobs.difference(dropped).next().filter(|_| restarts && is_held) {
             Some(job) => self.restart_for(ticket, *job, id),

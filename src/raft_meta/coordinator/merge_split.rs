@@ -1,6 +1,7 @@
 //! Merges drained domains, and splits a domain whose jobs are no longer connected.
 
 use super::domain::DomainPhase;
+use super::domain::{BarrierFlow, SourceState};
 use super::{BarrierCoordinator, OpId};
 use crate::placement;
 use eddyline_types::{DomainId, JobId};
@@ -36,15 +37,13 @@ impl BarrierCoordinator {
             domain.last_checkpoint_us = domain.last_checkpoint_us.min(part.last_checkpoint_us);
             domain.failures = domain.failures.max(part.failures);
             domain.outages = domain.outages.max(part.outages);
-            if domain.paused != part.paused {
-                // The sources disagree: force the pause state to be sent again.
-                domain.paused = !self.paused;
+            if domain.sources != part.sources {
+                domain.sources = SourceState::Mixed;
             }
         }
         // The executor learns of the merge with the next barrier.
         domain.merged_at = domain.last_epoch;
-        domain.locked = Some(op);
-        domain.hold = false;
+        domain.lock_for(op, BarrierFlow::Open);
         target
     }
 
@@ -53,7 +52,7 @@ impl BarrierCoordinator {
         let Some(domain) = self
             .domains
             .get(&id)
-            .filter(|d| d.split && d.locked.is_none() && self.stopping.is_none())
+            .filter(|d| d.split && d.locked().is_none() && self.stopping.is_none())
         else {
             return;
         };
@@ -66,16 +65,16 @@ impl BarrierCoordinator {
         let Some(domain) = self.domains.get_mut(&id) else { return };
         if rest.len() == 0 {
             domain.split = false;
-            domain.hold = false;
+            domain.flow = BarrierFlow::Open;
             self.progress = true;
             return;
         }
         if !ready {
-            domain.hold = true;
+            domain.flow = BarrierFlow::Held;
             return;
         }
         domain.split = false;
-        domain.hold = false;
+        domain.flow = BarrierFlow::Open;
         self.progress = true;
         domain.jobs = first;
         // Pending drops must follow their jobs, or those shards would never stop.
@@ -97,7 +96,7 @@ impl BarrierCoordinator {
             domain.dirty,
             domain.idle_rounds,
             domain.requested,
-            domain.paused,
+            domain.sources,
             domain.last_checkpoint_us,
             domain.failures,
         );
@@ -117,7 +116,7 @@ impl BarrierCoordinator {
                     part.dirty,
                     part.idle_rounds,
                     part.requested,
-                    part.paused,
+                    part.sources,
                     part.last_checkpoint_us,
                     part.failures,
                 ) = flags;

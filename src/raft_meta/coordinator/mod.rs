@@ -53,6 +53,7 @@ use colocation::{ColocateOp, ColocationLease};
 use commit::ProposalBatch;
 use compute_nodes::ComputeNodes;
 use ddl::{CreateOp, DropOp};
+use domain::BarrierFlow;
 use domain::{BarrierDomain, JobState};
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::{Catalog, FragmentHead, Frontiers, JobStatus};
@@ -402,7 +403,9 @@ impl BarrierCoordinator {
         for domain in self.domains.values_mut().filter(|d| d.is_running()) {
             domain.requested |= domain.dirty || domain.active();
             // Pending creates are abandoned, so their holds must not block the final checkpoint.
-            domain.hold = false;
+            if domain.flow == BarrierFlow::Held {
+                domain.flow = BarrierFlow::Open;
+            }
         }
         self.stopping = Some(ShutdownPhase::Draining(ticket));
         let creates: Vec<OpId> = self.creates.keys().copied().collect();

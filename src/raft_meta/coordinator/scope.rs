@@ -126,6 +126,7 @@ impl BarrierCoordinator {
         is_periodic: bool,
     ) -> Arc<[JobId]> {
         let Some(domain) = self.domains.get_mut(&id) else { return Arc::default() };
+        let joining = domain.joining();
         let scope = &mut domain.scope;
         let mut changed = scope.take_changed(kind, is_periodic);
         changed.extend(
@@ -141,7 +142,7 @@ impl BarrierCoordinator {
         {
             (scope.is_full, scope.busy_since_us) = (true, None);
         }
-        let is_member = |job: &JobId| domain.jobs.contains(job) && Some(*job) != domain.joining;
+        let is_member = |job: &JobId| domain.jobs.contains(job) && Some(*job) != joining;
         let mut jobs = self.links.closure(changed, is_member);
         if std::mem::take(&mut scope.is_full) || kind == BarrierKind::Initial || jobs.is_empty() {
             jobs = domain.jobs.iter().copied().filter(is_member).collect();

@@ -1,13 +1,14 @@
 //! Small relations, graphs and uploads. `tests/simulation` includes this file too.
 
 use arrow::datatypes::{DataType, Field, Schema};
+use eddyline_protocol::RelationBody;
 use eddyline_protocol::plan::{
     EdgeFrom, FragmentGraph, FragmentHead, MaterializeMode, MaterializeNode, OperatorKind,
     OperatorNode, Parallelism,
 };
 use eddyline_protocol::table::KeyColumn;
 use eddyline_protocol::{
-    ColumnDef, Dispatch, Edge, Fragment, Relation, RelationKind, SstInfo, TableDesc, VersionDelta,
+    ColumnDef, Dispatch, Edge, Fragment, Relation, SstInfo, TableDesc, VersionDelta,
 };
 use eddyline_types::{EdgeId, Epoch, FragmentId, JobId, ObjectId, OperatorId, TableId};
 use std::sync::Arc;
@@ -19,21 +20,19 @@ pub(crate) fn relation(name: &str, reads: &[ObjectId]) -> Relation {
         id: ObjectId(0),
         schema_name: "public".into(),
         name: name.into(),
-        kind: if reads.is_empty() { RelationKind::Table } else { RelationKind::MaterializedView },
+        body: if reads.is_empty() {
+            RelationBody::Table(None)
+        } else {
+            RelationBody::MaterializedView("SELECT 1".into())
+        },
         columns: vec![ColumnDef::new("v", DataType::Int64)],
         key: vec![0],
         append_only: false,
-        spec: None,
         definition: format!("CREATE {name}"),
-        query: None,
         depends_on: reads.to_vec(),
         table: Some(TableId(1)),
         owner: "root".into(),
         created_ms: 0,
-        sequence: None,
-        function: None,
-        index: None,
-        subscription: None,
         needs_migration: false,
         inputs: Vec::new(),
         time: Default::default(),

@@ -218,7 +218,7 @@ impl DirectRun<'_> {
             self.point,
             Arc::new(RelationReader::new(self.point, relation).map_err(|_| DirectAbort::FallBack)?),
         );
-        if let Some(table) = reader.relation().index.as_ref().map(|index| index.table) {
+        if let Some(table) = reader.relation().index().map(|index| index.table) {
             require(point.catalog().all_indexes(table).any(|(index, _)| index.id == relation))?;
             require(
                 point.changes().of(table).is_none() && point.is_index_current(relation, table),

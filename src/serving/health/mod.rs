@@ -70,7 +70,7 @@ impl HealthFinding {
         let object = catalog
             .relations
             .get(&self.object)
-            .map_or("an input".to_owned(), |own| format!("{} \"{}\"", own.kind.name(), own.name));
+            .map_or("an input".to_owned(), |own| format!("{} \"{}\"", own.kind().name(), own.name));
         match self
             .error
             .as_ref()
@@ -132,17 +132,17 @@ fn inputs(catalog: &Catalog) -> BTreeMap<ObjectId, Vec<ObjectId>> {
         catalog
             .relations
             .get(id)
-            .is_some_and(|input| input.has_job() || input.kind == RelationKind::View)
+            .is_some_and(|input| input.has_job() || input.kind() == RelationKind::View)
     };
     let mut inputs: BTreeMap<ObjectId, Vec<ObjectId>> = BTreeMap::new();
     for relation in catalog
         .relations
         .values()
-        .filter(|relation| passes_rows(&relation.id) || relation.kind == RelationKind::Source)
+        .filter(|relation| passes_rows(&relation.id) || relation.kind() == RelationKind::Source)
     {
         let target = relation.target_table();
         let own = inputs.entry(relation.id).or_default();
-        match relation.kind {
+        match relation.kind() {
             RelationKind::Table => own.extend(relation.cdc_source()),
             _ => own.extend(
                 relation

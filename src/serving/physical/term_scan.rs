@@ -51,7 +51,7 @@ pub(crate) struct TermScan {
 impl TermScan {
     /// `None` unless the index can answer one of the filters.
     pub fn new(table: &RelationReader, index: &RelationReader, filters: &[Expr]) -> Option<Self> {
-        let of = index.relation().index.as_ref()?;
+        let of = index.relation().index()?;
         if let Some(predicate) = &of.details.predicate {
             let predicate = as_in_filters(predicate, table)?;
             datafusion::logical_expr::utils::split_conjunction(&predicate)

@@ -41,7 +41,7 @@ fn quarantine(catalog: &Catalog, relation: ObjectId) -> Option<String> {
 }
 
 fn option<'a>(relation: &'a Relation, name: &str) -> Option<&'a str> {
-    relation.spec.as_ref()?.options.get(name).map(String::as_str)
+    relation.spec()?.options.get(name).map(String::as_str)
 }
 
 /// What the reader of a source reports.

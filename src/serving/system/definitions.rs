@@ -46,7 +46,7 @@ impl DefinitionLookup<'_> {
 
     fn view(&self) -> Option<String> {
         let view = self.relation(0)?;
-        Some(format!("{};", self.qualified(view.query.as_deref()?, Some(view))))
+        Some(format!("{};", self.qualified(view.query()?, Some(view))))
     }
 
     fn expression(&self) -> Option<String> {

@@ -114,7 +114,7 @@ fn jobs(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
                 id: job.id.0 as i32,
                 schema: relation.map(|r| r.schema_name.clone()),
                 name: relation.map(|r| r.name.clone()),
-                kind: relation.map(|r| r.kind.name()).map(Into::into),
+                kind: relation.map(|r| r.kind().name()).map(Into::into),
                 status: state.into(),
                 progress: (job.status == JobStatus::Creating)
                     .then(|| progress(job, job_stats, &ctx.system.version())),
@@ -289,11 +289,7 @@ fn running_or_paused(relation: &Relation) -> &'static str {
 
 pub(crate) fn is_paused(relation: &Relation) -> bool {
     let has = |name: &str, value: &str| {
-        relation
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.options.get(name))
-            .is_some_and(|own| own == value)
+        relation.spec().and_then(|spec| spec.options.get(name)).is_some_and(|own| own == value)
     };
     has("paused", "true") || has("source_rate_limit", "0") || has("sink_rate_limit", "0")
 }
@@ -301,14 +297,16 @@ pub(crate) fn is_paused(relation: &Relation) -> bool {
 fn sources(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
     LazyTable::of_rows(move |rows| {
         let (catalog, running) = (ctx.view.catalog(), ctx.system.sources());
-        for relation in
-            catalog.relations.values().filter(|r| r.kind != RelationKind::Sink && r.spec.is_some())
+        for relation in catalog
+            .relations
+            .values()
+            .filter(|r| r.kind() != RelationKind::Sink && r.spec().is_some())
         {
             let unread = SourcesRow {
                 id: relation.id.0 as i32,
                 schema: relation.schema_name.clone(),
                 name: relation.name.clone(),
-                connector: relation.spec.as_ref().map(|s| s.connector.clone()),
+                connector: relation.spec().map(|s| s.connector.clone()),
                 status: is_paused(relation).then(|| "paused".into()),
                 ..SourcesRow::default()
             };
@@ -351,7 +349,7 @@ fn sources(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
 fn sinks(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
     LazyTable::of_rows(move |rows| {
         let (catalog, running) = (ctx.view.catalog(), ctx.system.sinks());
-        for relation in catalog.relations.values().filter(|r| r.kind == RelationKind::Sink) {
+        for relation in catalog.relations.values().filter(|r| r.kind() == RelationKind::Sink) {
             let sink = running.iter().find(|s| s.job == relation.id.into());
             let status = sink.map(|s| match (s.is_stopped, &s.error) {
                 (true, _) => "stopped",
@@ -359,13 +357,13 @@ fn sinks(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
                 (false, None) => running_or_paused(relation),
             });
             // A blackhole sink has no delivery task to report a status.
-            let discards = relation.spec.as_ref().is_some_and(|spec| spec.discards());
+            let discards = relation.spec().is_some_and(|spec| spec.discards());
             let status = status.or(discards.then_some(running_or_paused(relation)));
             rows.push(SinksRow {
                 id: relation.id.0 as i32,
                 schema: relation.schema_name.clone(),
                 name: relation.name.clone(),
-                connector: relation.spec.as_ref().map(|s| s.connector.clone()),
+                connector: relation.spec().map(|s| s.connector.clone()),
                 status: status.map(Into::into),
                 delivered: sink.map(|s| s.delivered),
                 backlog: sink.map(|s| s.backlog),

@@ -281,7 +281,7 @@ fn index_bytes(ctx: &SystemTableContext, oid: i32) -> Option<i64> {
     let catalog = ctx.view.catalog();
     let indexes = catalog
         .dependents(postgres::relation_of(&catalog, oid)?.id)
-        .filter(|dependent| dependent.index.is_some());
+        .filter(|dependent| dependent.index().is_some());
     indexes.map(|index| stored_bytes(ctx, Some(postgres::oid(index)))).sum()
 }
 
@@ -358,7 +358,7 @@ pub(super) fn about_relations(ctx: &SystemTableContext) -> Vec<ScalarUDF> {
         let sequence = catalog
             .relations
             .values()
-            .find(|r| r.sequence.as_ref().and_then(|s| s.owner.as_ref()).is_some_and(is_its));
+            .find(|r| r.sequence().and_then(|s| s.owner.as_ref()).is_some_and(is_its));
         Ok(sequence.and_then(|s| text(s.qualified_name())))
     }));
     all

@@ -17,7 +17,7 @@ pub(super) fn table(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
                 id: id.0 as i32,
                 schema: relation.schema_name.clone(),
                 name: relation.name.clone(),
-                kind: relation.kind.name().into(),
+                kind: relation.kind().name().into(),
                 status: health.status().name().into(),
                 severity: health.status() as i32,
                 lag_ms: health.lag_ms,

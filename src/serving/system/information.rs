@@ -36,7 +36,7 @@ pub(crate) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn Tabl
         if ctx.is_standard {
             Arc::make_mut(&mut catalog)
                 .relations
-                .retain(|_, relation| relation.kind != RelationKind::MaterializedView);
+                .retain(|_, relation| relation.kind() != RelationKind::MaterializedView);
         }
         if name == "columns" {
             column_rows(&catalog, ctx.deparse, rows)
@@ -60,7 +60,7 @@ fn visible(catalog: &Catalog) -> impl Iterator<Item = &Arc<Relation>> {
     catalog.relations.values().filter(|r| {
         catalog.is_visible(r.id)
             && !matches!(
-                r.kind,
+                r.kind(),
                 RelationKind::Sink
                     | RelationKind::Sequence
                     | RelationKind::Function
@@ -81,7 +81,7 @@ pub(super) fn yes_no(value: bool) -> ScalarValue {
 
 fn tables(catalog: &Catalog, system_schemas: &[&str], rows: &mut SystemRows) -> Result<()> {
     for relation in visible(catalog) {
-        let kind = match relation.kind {
+        let kind = match relation.kind() {
             RelationKind::Table if relation.is_temporary() => "LOCAL TEMPORARY",
             RelationKind::Table => "BASE TABLE",
             RelationKind::View => "VIEW",
@@ -99,7 +99,7 @@ fn tables(catalog: &Catalog, system_schemas: &[&str], rows: &mut SystemRows) -> 
         let mut row = place(relation).to_vec();
         row.extend([
             ("table_type", text(kind)),
-            ("is_insertable_into", yes_no(relation.kind == RelationKind::Table)),
+            ("is_insertable_into", yes_no(relation.kind() == RelationKind::Table)),
             ("is_typed", text("NO")),
         ]);
         rows.push(&row)?;
@@ -123,7 +123,7 @@ fn tables(catalog: &Catalog, system_schemas: &[&str], rows: &mut SystemRows) -> 
 
 fn sequences(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     for relation in catalog.relations.values() {
-        let Some(s) = &relation.sequence else { continue };
+        let Some(s) = relation.sequence() else { continue };
         // Those of identity columns are told with the columns.
         let owner = s.owner.as_ref().and_then(|(table, column)| {
             catalog.relations.get(table)?.columns.iter().find(|c| c.name == *column)
@@ -155,7 +155,7 @@ fn column_rows(
     deparse: super::definitions::Deparse,
     rows: &mut SystemRows,
 ) -> Result<()> {
-    let sequences = catalog.relations.values().filter_map(|relation| relation.sequence.as_ref());
+    let sequences = catalog.relations.values().filter_map(|relation| relation.sequence());
     let by_owner = std::collections::BTreeMap::from_iter(
         sequences.filter_map(|sequence| Some((sequence.owner.as_ref()?, sequence))),
     );
@@ -183,7 +183,7 @@ fn column_rows(
                 ),
                 ("is_generated", text(if column.generated.is_some() { "ALWAYS" } else { "NEVER" })),
                 ("generation_expression", printed(column.generated.as_deref().map(str::to_owned))),
-                ("is_updatable", yes_no(relation.kind == RelationKind::Table)),
+                ("is_updatable", yes_no(relation.kind() == RelationKind::Table)),
             ]);
             let sequence =
                 column.identity.and_then(|_| by_owner.get(&(relation.id, column.name.clone())));
@@ -316,10 +316,10 @@ fn schemata(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
 
 fn views(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     for relation in visible(catalog)
-        .filter(|r| matches!(r.kind, RelationKind::View | RelationKind::MaterializedView))
+        .filter(|r| matches!(r.kind(), RelationKind::View | RelationKind::MaterializedView))
     {
         let mut row = place(relation).to_vec();
-        row.push(("view_definition", maybe_text(relation.query.clone())));
+        row.push(("view_definition", maybe_text(relation.query().map(str::to_owned))));
         rows.push(&row)?;
     }
     Ok(())

@@ -40,7 +40,7 @@ pub(super) fn primary_key(table: &Relation) -> Option<PgIndex<'_>> {
 }
 
 fn secondary<'c>(catalog: &'c Catalog, relation: &Relation) -> Option<PgIndex<'c>> {
-    let index = relation.index.clone()?;
+    let index = relation.index().cloned()?;
     Some(PgIndex {
         oid: oid(relation),
         name: relation.name.clone(),

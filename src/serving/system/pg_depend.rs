@@ -69,7 +69,7 @@ pub(super) fn extensions(_: &Catalog, rows: &mut SystemRows) -> Result<()> {
 
 /// The table of `pg_catalog` that lists an object.
 pub(super) fn class_of(relation: &Relation) -> ScalarValue {
-    int(match relation.kind {
+    int(match relation.kind() {
         RelationKind::Function => PROCEDURE,
         RelationKind::Type => TYPE,
         _ => CLASS,
@@ -79,7 +79,7 @@ pub(super) fn class_of(relation: &Relation) -> ScalarValue {
 /// `pg_rewrite`: a view is a table with one rule.
 pub(super) fn rules(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     for view in visible(catalog)
-        .filter(|r| matches!(r.kind, RelationKind::View | RelationKind::MaterializedView))
+        .filter(|r| matches!(r.kind(), RelationKind::View | RelationKind::MaterializedView))
     {
         rows.push(&[
             ("oid", int(FIRST_RULE_OID + view.id.0 as i32)),
@@ -103,7 +103,7 @@ pub(super) fn dependencies(
     extension_members(&schemas, rows)?;
     definition_dependencies(catalog, referenced, rows)?;
     for relation in visible(catalog) {
-        if let Some((table, column)) = relation.sequence.as_ref().and_then(|s| s.owner.as_ref())
+        if let Some((table, column)) = relation.sequence().and_then(|s| s.owner.as_ref())
             && let Some(table) = catalog.relations.get(table)
             && let Some((number, (_, column))) =
                 shown(table).enumerate().find(|(_, (_, c))| c.name == *column)
@@ -117,7 +117,7 @@ pub(super) fn dependencies(
                 ("deptype", text(if column.identity.is_some() { "i" } else { "a" })),
             ])?;
         }
-        if !matches!(relation.kind, RelationKind::View | RelationKind::MaterializedView) {
+        if !matches!(relation.kind(), RelationKind::View | RelationKind::MaterializedView) {
             continue;
         }
         // `pg_dump` orders the refreshes of materialized views by a search that starts at these
@@ -185,7 +185,7 @@ fn definition_dependencies(
     };
 
     for relation in catalog.relations.values() {
-        let is_own = matches!(relation.kind, RelationKind::Function | RelationKind::Type);
+        let is_own = matches!(relation.kind(), RelationKind::Function | RelationKind::Type);
         let types = relation.columns.iter().flat_map(|column| column.user_types());
         for on in relation
             .depends_on
@@ -206,7 +206,7 @@ fn definition_dependencies(
                 _ => None,
             };
             for on in referenced(expr, relation, catalog) {
-                match default.filter(|_| on.sequence.is_some()) {
+                match default.filter(|_| on.sequence().is_some()) {
                     Some(default) => needs(int(DEFAULT), default, on)?,
                     // An object that reads the table would make a cycle.
                     None if on.id == relation.id || on.depends_on.contains(&relation.id) => {}

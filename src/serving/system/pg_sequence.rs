@@ -9,7 +9,7 @@ use eddyline_types::Result;
 /// `pg_sequence`.
 pub(super) fn sequences(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     for relation in visible(catalog) {
-        let Some(s) = &relation.sequence else { continue };
+        let Some(s) = relation.sequence() else { continue };
         rows.push(&[
             ("seqrelid", int(oid(relation))),
             ("seqtypid", int(eddyline_types::sql_types::oid(&s.data_type) as i32)),
@@ -29,7 +29,7 @@ pub(super) fn sequence_rows(ctx: &super::SystemTableContext, rows: &mut SystemRo
     use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
     let catalog = &*ctx.view.catalog();
     for relation in visible(catalog) {
-        let Some(s) = &relation.sequence else { continue };
+        let Some(s) = relation.sequence() else { continue };
         // Frontends have cached values up to here, and may not have used them all.
         let last = s.next.map_or(Some(if s.increment > 0 { s.max } else { s.min }), |next| {
             next.checked_sub(s.increment)

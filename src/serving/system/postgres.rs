@@ -169,8 +169,8 @@ pub(super) fn visible(catalog: &Catalog) -> impl Iterator<Item = &Arc<Relation>>
     catalog.relations.values().filter(move |r| {
         catalog.is_visible(r.id)
             && !r.is_retired()
-            && is_shown(r.kind)
-            && (r.kind != RelationKind::Type
+            && is_shown(r.kind())
+            && (r.kind() != RelationKind::Type
                 || catalog.labels(r.id).is_none() && r.as_domain().is_none())
     })
 }
@@ -179,7 +179,7 @@ pub(super) fn shown(relation: &Relation) -> impl Iterator<Item = (usize, &Column
     let composite = relation
         .columns
         .first()
-        .filter(|_| relation.kind == RelationKind::Type)
+        .filter(|_| relation.kind() == RelationKind::Type)
         .and_then(|whole| whole.declared.as_ref());
     composite
         .map_or(&relation.columns, |of| &of.fields)
@@ -257,9 +257,9 @@ pub(crate) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn Tabl
 
 /// `heap` for what has rows, the method of an index.
 fn access_method(relation: &Relation) -> i32 {
-    match relation.kind {
+    match relation.kind() {
         RelationKind::Index => {
-            relation.index.as_ref().map_or(BTREE, |index| index_methods::oid(&index.details.method))
+            relation.index().map_or(BTREE, |index| index_methods::oid(&index.details.method))
         }
         _ if relation.has_job() => 2,
         _ => 0,
@@ -268,7 +268,7 @@ fn access_method(relation: &Relation) -> i32 {
 
 /// `reloptions`.
 fn options(ctx: &SystemTableContext, relation: &Relation) -> ScalarValue {
-    if let Some(index) = &relation.index {
+    if let Some(index) = relation.index() {
         return index_methods::options(&index.details.method);
     }
     let options: Vec<ScalarValue> = (ctx.view_options)(relation).into_iter().map(text).collect();
@@ -295,7 +295,7 @@ fn classes(ctx: &SystemTableContext, rows: &mut SystemRows) -> Result<()> {
             ("relam", int(access_method(relation))),
             (
                 "reltype",
-                int(if matches!(relation.kind, RelationKind::Index | RelationKind::Sequence) {
+                int(if matches!(relation.kind(), RelationKind::Index | RelationKind::Sequence) {
                     0
                 } else {
                     oid(relation)
@@ -312,7 +312,7 @@ fn classes(ctx: &SystemTableContext, rows: &mut SystemRows) -> Result<()> {
                 flag(!relation.rules.foreign_keys.is_empty() || referenced.contains(&relation.id)),
             ),
             ("relpersistence", text(if relation.is_temporary() { "t" } else { "p" })),
-            ("relkind", text(relkind(relation.kind))),
+            ("relkind", text(relkind(relation.kind()))),
             (
                 "relnatts",
                 int(keys::index_of(catalog, oid(relation))
@@ -404,7 +404,7 @@ pub(super) fn system_relations() -> impl Iterator<Item = (i32, &'static str, &'s
 }
 
 fn attributes(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
-    for relation in visible(catalog).filter(|r| r.index.is_none()) {
+    for relation in visible(catalog).filter(|r| r.index().is_none()) {
         for (number, (position, column)) in shown(relation).enumerate() {
             let is_required = column.is_required()
                 || relation.has_primary_key() && relation.key.contains(&position);
@@ -412,7 +412,7 @@ fn attributes(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
                 oid(relation),
                 number,
                 column,
-                is_required && relation.query.is_none(),
+                is_required && relation.query().is_none(),
                 rows,
             )?;
         }
@@ -576,7 +576,7 @@ fn has_indexes(catalog: &Catalog, relation: &Relation) -> ScalarValue {
 /// `pg_stat_user_tables`: nothing is counted.
 fn table_statistics(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     let mut stored = visible(catalog)
-        .filter(|r| matches!(r.kind, RelationKind::Table | RelationKind::MaterializedView));
+        .filter(|r| matches!(r.kind(), RelationKind::Table | RelationKind::MaterializedView));
     stored.try_for_each(|r| {
         rows.push(&[
             ("relid", int(oid(r))),
@@ -587,7 +587,7 @@ fn table_statistics(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
 }
 
 fn of_kind(catalog: &Catalog, kind: RelationKind) -> impl Iterator<Item = &Arc<Relation>> {
-    visible(catalog).filter(move |r| r.kind == kind)
+    visible(catalog).filter(move |r| r.kind() == kind)
 }
 
 fn tables(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
@@ -608,7 +608,7 @@ fn views(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
             ("schemaname", text(&r.schema_name)),
             ("viewname", text(&r.name)),
             ("viewowner", text(&r.owner)),
-            ("definition", maybe_text(r.query.clone())),
+            ("definition", maybe_text(r.query().map(str::to_owned))),
         ])?;
     }
     Ok(())
@@ -622,7 +622,7 @@ fn matviews(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
             ("matviewowner", text(&r.owner)),
             ("hasindexes", has_indexes(catalog, r)),
             ("ispopulated", flag(true)),
-            ("definition", maybe_text(r.query.clone())),
+            ("definition", maybe_text(r.query().map(str::to_owned))),
         ])?;
     }
     Ok(())
@@ -664,8 +664,11 @@ fn users(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
 
 fn foreign_tables(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     for r in of_kind(catalog, RelationKind::Source) {
-        let options =
-            r.spec.iter().flat_map(|s| &s.options).map(|(name, value)| format!("{name}={value}"));
+        let options = r
+            .spec()
+            .into_iter()
+            .flat_map(|s| &s.options)
+            .map(|(name, value)| format!("{name}={value}"));
         let options: Vec<ScalarValue> = options.map(|o| ScalarValue::Utf8(Some(o))).collect();
         let options = ScalarValue::List(ScalarValue::new_list_nullable(&options, &DataType::Utf8));
         rows.push(&[
@@ -694,7 +697,7 @@ fn foreign_data_wrappers(catalog: &Catalog, rows: &mut SystemRows) -> Result<()>
 
 /// A connector is a server, with the OID of its first source.
 fn server_oid(catalog: &Catalog, source: &Relation) -> i32 {
-    let connector = |of: &Relation| of.spec.as_ref().map(|spec| spec.connector.clone());
+    let connector = |of: &Relation| of.spec().map(|spec| spec.connector.clone());
     of_kind(catalog, RelationKind::Source)
         .find(|other| connector(other) == connector(source))
         .map_or(0, |first| oid(first))
@@ -704,7 +707,7 @@ fn foreign_servers(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     for r in of_kind(catalog, RelationKind::Source)
         .filter(|source| server_oid(catalog, source) == oid(source))
     {
-        let connector = r.spec.as_ref().map_or("", |s| s.connector.as_str());
+        let connector = r.spec().map_or("", |s| s.connector.as_str());
         rows.push(&[
             ("oid", int(oid(r))),
             ("srvname", text(connector)),

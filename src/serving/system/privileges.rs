@@ -166,10 +166,10 @@ pub(super) fn table_grants(catalog: &Catalog, rows: &mut SystemRows) -> Result<(
     for relation in catalog
         .relations
         .values()
-        .filter(|r| r.kind.privileges().contains(&Privilege::Select) && r.sequence.is_none())
+        .filter(|r| r.kind().privileges().contains(&Privilege::Select) && r.sequence().is_none())
     {
         let privileges = catalog.privileges(&PrivilegeObject::Relation(relation.id)).into_owned();
-        let own: BTreeSet<Privilege> = relation.kind.privileges().iter().copied().collect();
+        let own: BTreeSet<Privilege> = relation.kind().privileges().iter().copied().collect();
         let all = [(&relation.owner, &own)].into_iter().chain(&privileges.given);
         for (grantee, right) in all
             .flat_map(|(grantee, privileges)| privileges.iter().map(move |right| (grantee, right)))
@@ -221,8 +221,7 @@ fn function(
     let Some(text) = string(Some(value)) else { return Ok(None) };
     let name =
         text.split('(').next().unwrap_or_default().rsplit('.').next().unwrap_or_default().trim();
-    let found =
-        catalog.relations.values().find(|r| r.function.as_ref().is_some_and(|f| f.name == name));
+    let found = catalog.relations.values().find(|r| r.function().is_some_and(|f| f.name == name));
     Ok(found.map(|r| PrivilegeObject::Relation(r.id)))
 }
 

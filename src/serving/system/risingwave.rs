@@ -41,19 +41,20 @@ pub(super) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn Tabl
             }));
         }
         "rw_relations" => {
-            |relation| !matches!(relation.kind, Kind::Sequence | Kind::Function | Kind::Type)
+            |relation| !matches!(relation.kind(), Kind::Sequence | Kind::Function | Kind::Type)
         }
-        "rw_tables" => |relation| relation.kind == Kind::Table,
+        "rw_tables" => |relation| relation.kind() == Kind::Table,
         // There, a table's connector is a source of the same name.
         "rw_sources" => |relation| {
-            relation.kind == Kind::Source || relation.kind == Kind::Table && relation.spec.is_some()
+            relation.kind() == Kind::Source
+                || relation.kind() == Kind::Table && relation.spec().is_some()
         },
-        "rw_indexes" => |relation| relation.kind == Kind::Index,
-        "rw_sinks" => |relation| relation.kind == Kind::Sink,
-        "rw_materialized_views" => |relation| relation.kind == Kind::MaterializedView,
-        "rw_views" => |relation| relation.kind == Kind::View,
-        "rw_subscriptions" => |relation| relation.kind == Kind::Subscription,
-        "rw_functions" => |relation| relation.kind == Kind::Function,
+        "rw_indexes" => |relation| relation.kind() == Kind::Index,
+        "rw_sinks" => |relation| relation.kind() == Kind::Sink,
+        "rw_materialized_views" => |relation| relation.kind() == Kind::MaterializedView,
+        "rw_views" => |relation| relation.kind() == Kind::View,
+        "rw_subscriptions" => |relation| relation.kind() == Kind::Subscription,
+        "rw_functions" => |relation| relation.kind() == Kind::Function,
         _ => return None,
     };
     let mut columns = vec![
@@ -78,21 +79,16 @@ pub(super) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn Tabl
                     ("id", int(oid(relation))),
                     (
                         "name",
-                        text(
-                            relation
-                                .function
-                                .as_ref()
-                                .map_or(&relation.name, |function| &function.name),
-                        ),
+                        text(relation.function().map_or(&relation.name, |function| &function.name)),
                     ),
-                    ("relation_type", text(relation.kind.name())),
+                    ("relation_type", text(relation.kind().name())),
                     ("schema_id", int(namespace_oid(&namespaces, &relation.schema_name))),
                     ("owner", int(role_oid(&catalog, &relation.owner))),
                     ("acl", acl(&catalog, &PrivilegeObject::Relation(relation.id))),
                     ("created_at", time(relation.created_ms)),
                     (
                         "associated_table_id",
-                        (relation.kind == Kind::Table).then(|| oid(relation)).into(),
+                        (relation.kind() == Kind::Table).then(|| oid(relation)).into(),
                     ),
                 ])
             })

@@ -17,7 +17,7 @@ const SQL: i32 = 14;
 const RECORD: u32 = 2249;
 
 fn functions(catalog: &Catalog) -> impl Iterator<Item = (&Relation, &FunctionDef)> {
-    catalog.relations.values().filter_map(|r| Some((r.as_ref(), r.function.as_ref()?)))
+    catalog.relations.values().filter_map(|r| Some((r.as_ref(), r.function()?)))
 }
 
 /// The OID and the name.
@@ -122,7 +122,7 @@ fn list(values: &[ScalarValue], of: &DataType) -> ScalarValue {
 
 fn of(catalog: &Catalog, oid: i32) -> Option<(&Relation, &FunctionDef)> {
     let relation = postgres::relation_of(catalog, oid)?;
-    Some((relation, relation.function.as_ref()?))
+    Some((relation, relation.function()?))
 }
 
 fn listed(arguments: &[ArgumentDef], with_defaults: bool) -> String {

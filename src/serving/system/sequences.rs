@@ -116,7 +116,7 @@ impl SequenceFunction {
                 SqlState::UNDEFINED_TABLE,
                 format!("relation \"{name}\" does not exist"),
             )),
-            Some(r) if r.sequence.is_none() => Err(Error::user(
+            Some(r) if r.sequence().is_none() => Err(Error::user(
                 SqlState::WRONG_OBJECT_TYPE,
                 format!("\"{}\" is not a sequence", r.name),
             )),

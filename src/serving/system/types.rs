@@ -27,7 +27,7 @@ fn user_types(catalog: &Catalog) -> impl Iterator<Item = &Relation> {
         .relations
         .values()
         .map(AsRef::as_ref)
-        .filter(|relation| relation.kind == RelationKind::Type)
+        .filter(|relation| relation.kind() == RelationKind::Type)
 }
 
 /// The user-defined type of a column or of its elements.
@@ -151,7 +151,7 @@ pub(super) fn labels(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
 pub(super) fn with_oid(catalog: &Catalog, oid: i32) -> Option<&Relation> {
     postgres::relation_of(catalog, oid % ARRAY_OFFSET)
         .map(AsRef::as_ref)
-        .filter(|of| of.kind == RelationKind::Type)
+        .filter(|of| of.kind() == RelationKind::Type)
 }
 
 /// The name of a vector type, of a user-defined type, or of an array of them.
@@ -203,7 +203,7 @@ fn oid_as_written(catalog: &Catalog, name: &str, search_path: &[String]) -> Opti
     builtin.or_else(|| {
         catalog
             .named(element, search_path)
-            .filter(|of| of.kind == RelationKind::Type)
+            .filter(|of| of.kind() == RelationKind::Type)
             .map(|of| postgres::oid(of) + offset)
     })
 }

@@ -501,7 +501,6 @@ mod tests {
     use super::*;
     use arrow::array::StringArray;
     use arrow::datatypes::DataType;
-    use eddyline_protocol::RelationKind;
     use eddyline_protocol::table::KeyColumn;
     use eddyline_types::{JobId, TableId};
 
@@ -521,21 +520,15 @@ mod tests {
             id: ObjectId(1),
             schema_name: "public".into(),
             name: "t".into(),
-            kind: RelationKind::Table,
+            body: eddyline_protocol::RelationBody::Table(None),
             columns,
             key: vec![key],
             append_only: false,
-            spec: None,
             definition: String::new(),
-            query: None,
             depends_on: Vec::new(),
             table: Some(TableId(1)),
             owner: "root".into(),
             created_ms: 0,
-            sequence: None,
-            function: None,
-            index: None,
-            subscription: None,
             needs_migration: false,
             inputs: Vec::new(),
             time: Default::default(),

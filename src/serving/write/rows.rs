@@ -514,7 +514,6 @@ mod tests {
     use super::*;
     use arrow::array::{Int64Array, StringArray};
     use arrow::datatypes::DataType;
-    use eddyline_protocol::RelationKind;
 
     fn relation(key: Vec<usize>) -> Relation {
         let mut columns =
@@ -532,21 +531,15 @@ mod tests {
             id: ObjectId(1),
             schema_name: "public".into(),
             name: "t".into(),
-            kind: RelationKind::Table,
+            body: eddyline_protocol::RelationBody::Table(None),
             columns,
             key,
             append_only: false,
-            spec: None,
             definition: String::new(),
-            query: None,
             depends_on: Vec::new(),
             table: None,
             owner: "root".into(),
             created_ms: 0,
-            sequence: None,
-            function: None,
-            index: None,
-            subscription: None,
             needs_migration: false,
             inputs: Vec::new(),
             time: Default::default(),

@@ -22,9 +22,9 @@ use tokio::sync::watch;
 
 /// Whether a relation is a table whose own job reads a connector.
 fn has_reader(table: &Relation) -> bool {
-    table.kind == RelationKind::Table
+    table.kind() == RelationKind::Table
         && table.cdc_source().is_none()
-        && table.spec.as_ref().is_some_and(|spec| !spec.is_pushed())
+        && table.spec().is_some_and(|spec| !spec.is_pushed())
 }
 
 /// Whether a table's connector can get a plan that is undone after a rollback.
@@ -57,11 +57,11 @@ pub(super) fn interim_plan(
         {
             stored.clone_from(column);
         }
-        if let Some((spec, drafted)) = table.spec.as_mut().zip(draft.spec.as_ref()) {
+        if let Some((spec, drafted)) = table.spec_mut().zip(draft.spec()) {
             spec.columns.extend(drafted.columns.iter().skip(spec.columns.len()).cloned());
         }
     }
-    if let Some((spec, drafted)) = table.spec.as_mut().zip(draft.spec.as_ref()) {
+    if let Some((spec, drafted)) = table.spec_mut().zip(draft.spec()) {
         for (read, column) in spec
             .columns
             .iter_mut()
@@ -93,7 +93,7 @@ pub(super) fn repair(catalog: &Catalog, id: ObjectId) -> Result<Option<CatalogCh
     let Some((table, job)) = table.zip(catalog.jobs.get(&id.into())) else { return Ok(None) };
     let required =
         |spec: &ConnectorSpec| Vec::from_iter(spec.columns.iter().map(ColumnDef::is_required));
-    let reads_others = |fragment: &Fragment| matches!(&fragment.head, FragmentHead::Source { spec, .. } if Some(required(spec)) != table.spec.as_ref().map(required));
+    let reads_others = |fragment: &Fragment| matches!(&fragment.head, FragmentHead::Source { spec, .. } if Some(required(spec)) != table.spec().map(required));
     // A table without a key must filter its deletes as it did the inserts.
     let checks =
         job.graph.operators().filter(|kind| matches!(kind, OperatorKind::Filter { .. })).count();

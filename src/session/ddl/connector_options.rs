@@ -12,14 +12,12 @@ const ATTEMPTS: usize = 100;
 
 /// A change that fails unless a relation's connector still has these options.
 pub(super) fn expect(committed: &Catalog, seen: &Relation) -> Option<CatalogChange> {
-    let has_connector = seen.spec.is_some() && seen.cdc_source().is_none();
+    let has_connector = seen.spec().is_some() && seen.cdc_source().is_none();
     let is_published =
         committed.relations.contains_key(&seen.id) && !committed.staged.contains_key(&seen.id);
 
-    (has_connector && is_published).then(|| CatalogChange::Expect {
-        relation: Box::new(Relation { query: None, ..seen.clone() }),
-        readers: None,
-    })
+    (has_connector && is_published)
+        .then(|| CatalogChange::Expect { relation: Box::new(seen.without_query()), readers: None })
 }
 
 /// Commits a statement outside a transaction, on top of whatever has changed since the relation was

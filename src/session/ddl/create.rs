@@ -27,7 +27,7 @@ use std::time::Duration;
 
 /// Whether a CREATE returns before its backfill ends.
 pub(crate) fn is_in_background(session: &Session, create: &CreateRelation) -> bool {
-    create.relation.kind == RelationKind::MaterializedView
+    create.relation.kind() == RelationKind::MaterializedView
         && session.variables.is_on("background_ddl")
         && !create.exists
 }
@@ -41,7 +41,7 @@ pub(crate) fn new_relation(session: &Session, create: &CreateRelation) -> Result
     };
     let mut relation = stored(&create.relation);
     if let Some(definition) =
-        relation.function.as_mut().and_then(|function| function.procedural.as_mut())
+        relation.function_mut().and_then(|function| function.procedural.as_mut())
     {
         definition.revision = eddyline_env::random::next_u64();
     }
@@ -85,7 +85,7 @@ impl DdlRun<'_> {
         }
         self.cdc_relations
             .extend((relation.is_cdc() || relation.cdc_source().is_some()).then_some(id));
-        if relation.kind == RelationKind::Table {
+        if relation.kind() == RelationKind::Table {
             self.new_table = id;
         }
         Ok(())
@@ -111,7 +111,7 @@ impl DdlRun<'_> {
         }
         let mut new = new_relation(session, create)?;
         if let Some(routine) =
-            new.relation.function.as_ref().and_then(eddyline_protocol::function::Routine::of)
+            new.relation.function().and_then(eddyline_protocol::function::Routine::of)
             && session.variables.is_on("check_function_bodies")
         {
             cancel.race(eddyline_udf::check(&Arc::new(routine))).await?;
@@ -137,11 +137,8 @@ impl DdlRun<'_> {
             }
             Some(graph) if reads_generator(graph) => jobs::first_rows(session, id).await,
             Some(_)
-                if relation.kind == RelationKind::Table
-                    && relation
-                        .spec
-                        .as_ref()
-                        .is_some_and(eddyline_connect::starts_at_subscription) =>
+                if relation.kind() == RelationKind::Table
+                    && relation.spec().is_some_and(eddyline_connect::starts_at_subscription) =>
             {
                 jobs::first_offsets(session, id).await;
             }
@@ -237,11 +234,11 @@ pub(super) async fn check_connector(
     before: Option<&BTreeMap<String, String>>,
     cancel: &CancelToken,
 ) -> Result<Vec<Notice>> {
-    let Some(spec) = &relation.spec else { return Ok(Vec::new()) };
+    let Some(spec) = relation.spec() else { return Ok(Vec::new()) };
 
     super::subscriptions::check_unused(&session.catalog(), relation, spec)?;
     let revealed = session.with_secrets(spec)?;
-    let is_sink = relation.kind == RelationKind::Sink;
+    let is_sink = relation.kind() == RelationKind::Sink;
     let check = async {
         if is_sink {
             eddyline_connect::validate_sink(&revealed)
@@ -320,9 +317,9 @@ pub(crate) async fn refresh_schema(
     relation: &Relation,
     cancel: &CancelToken,
 ) -> Result<StatementOutcome> {
-    let tag = if relation.kind == RelationKind::Source { "ALTER SOURCE" } else { "ALTER TABLE" };
+    let tag = if relation.kind() == RelationKind::Source { "ALTER SOURCE" } else { "ALTER TABLE" };
     session.check_writable(tag)?;
-    if relation.spec.as_ref().is_some_and(ConnectorSpec::has_snapshots) {
+    if relation.spec().is_some_and(ConnectorSpec::has_snapshots) {
         return Err(eddyline_types::Error::unsupported(
             "REFRESH SCHEMA is not supported for Iceberg",
         )
@@ -331,7 +328,7 @@ pub(crate) async fn refresh_schema(
     let connector = session
         .frontend
         .authorizer(&session.view.stored())
-        .connector(relation, &relation.spec.clone().unwrap_or_default())?;
+        .connector(relation, &relation.spec().cloned().unwrap_or_default())?;
     let fields = connector
         .redactor
         .result(cancel.race(eddyline_connect::registered_columns(&connector.spec)).await)?;

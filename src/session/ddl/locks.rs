@@ -22,8 +22,7 @@ fn changed_by(catalog: &Catalog, step: &DdlStep) -> Vec<ObjectId> {
         catalog
             .relations
             .get(id)?
-            .index
-            .as_ref()
+            .index()
             .filter(|index| index.details.is_unique)
             .map(|index| index.table)
     };
@@ -83,7 +82,7 @@ impl DdlRun<'_> {
         // A captured table without a key has no writers, and no node that holds its locks.
         let is_lockable = |id: &ObjectId| {
             let is_copy = |of: &eddyline_protocol::Relation| {
-                of.cdc_source().is_some() || of.key.is_empty() && of.spec.is_some()
+                of.cdc_source().is_some() || of.key.is_empty() && of.spec().is_some()
             };
             bound_in
                 .relations

@@ -57,7 +57,7 @@ pub(crate) async fn create_one(
     create: &CreateRelation,
     cancel: &CancelToken,
 ) -> Result<StatementOutcome> {
-    let tag = format!("CREATE {}", create.relation.kind.name().to_uppercase());
+    let tag = format!("CREATE {}", create.relation.kind().name().to_uppercase());
     run(
         session,
         &DdlStatement::new(tag, vec![DdlStep::Create(Box::new(create.clone()))]),
@@ -238,11 +238,11 @@ impl<'a> DdlRun<'a> {
         match &mut change {
             CatalogChange::Configure { relation, options, definition } => {
                 let found = self.relation(*relation)?;
-                let old = found.spec.clone().unwrap_or_default();
+                let old = found.spec().cloned().unwrap_or_default();
                 if let Some(name) = eddyline_connect::changed_immutable_option(&old, options) {
                     let message = format!(
                         "option \"{name}\" of {} \"{}\" cannot be changed",
-                        found.kind.name(),
+                        found.kind().name(),
                         found.name
                     );
                     return Err(Error::unsupported(message).with_hint(
@@ -250,8 +250,7 @@ impl<'a> DdlRun<'a> {
                     ));
                 }
                 let spec = Some(ConnectorSpec { options: options.clone(), ..old.clone() });
-                let altered =
-                    Relation { spec, definition: definition.clone(), ..Relation::clone(&found) };
+                let altered = Relation { definition: definition.clone(), ..found.with_spec(spec) };
                 self.notices.extend(
                     create::check_connector(
                         self.session,

@@ -127,7 +127,7 @@ impl DdlRun<'_> {
         dml: &DmlStatement,
         checks: WriteChecks,
     ) -> Result<()> {
-        if self.relation(dml.relation)?.spec.is_some() {
+        if self.relation(dml.relation)?.spec().is_some() {
             // From here on its connector fills the new columns itself.
             staging::reserve_columns(self.session, dml.relation, self.cancel).await?;
         }
@@ -165,7 +165,7 @@ impl DdlRun<'_> {
         let has_stream = |id: &ObjectId| {
             *id != old.id
                 && catalog.jobs.contains_key(&(*id).into())
-                && catalog.relations[id].index.is_none()
+                && catalog.relations[id].index().is_none()
         };
         let (rows, bytes) = version.table_size(old.table.unwrap_or_default());
         let is_large = bytes > LARGE_TABLE_BYTES
@@ -260,10 +260,8 @@ impl DdlRun<'_> {
     /// Fails if a unique index has duplicates. The index has the committed rows; the transaction's
     /// own may add or remove duplicates.
     pub(super) async fn validate_unique(&self, index: &Arc<Relation>) -> Result<()> {
-        let Some(of) = index
-            .index
-            .as_ref()
-            .filter(|of| of.details.is_unique && !self.session.view.is_dry_run())
+        let Some(of) =
+            index.index().filter(|of| of.details.is_unique && !self.session.view.is_dry_run())
         else {
             return Ok(());
         };

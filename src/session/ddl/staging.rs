@@ -42,9 +42,7 @@ fn expect(session: &Session, id: ObjectId, readers: bool) -> Result<()> {
     let readers = readers.then(|| catalog.dependents(id).map(|reader| reader.id).collect());
     let relation = Box::new(Relation {
         definition: String::new(),
-        query: None,
-        spec: None,
-        ..Relation::clone(relation)
+        ..relation.without_query().with_spec(None)
     });
     session.view.push(CatalogChange::Expect { relation, readers })
 }
@@ -89,8 +87,8 @@ pub(super) async fn begin(
     let (own, committed) = (session.catalog(), session.frontend.catalog());
     let options = new
         .relation
-        .spec
-        .iter()
+        .spec()
+        .into_iter()
         .flat_map(|spec| spec.options.values().chain(spec.encode_options.values()));
     let uncommitted = options.filter_map(|value| own.secrets.get_key_value(secret_name(value)?));
     let secrets = uncommitted
@@ -244,7 +242,7 @@ pub(crate) fn stamp_added_columns(committed: &Catalog, changes: &mut [CatalogCha
 
 /// Whether a relation is a source that gets other watermark options.
 pub(super) fn changes_watermark(catalog: &Catalog, new: &Relation) -> bool {
-    new.kind == RelationKind::Source
+    new.kind() == RelationKind::Source
         && catalog.relations.get(&new.id).is_some_and(|old| old.time != new.time)
 }
 
@@ -286,7 +284,7 @@ pub(crate) fn swapped_jobs(committed: &Catalog, changes: &[CatalogChange]) -> BT
         committed
             .relations
             .get(id)
-            .is_some_and(|relation| relation.table.is_some() && relation.index.is_none())
+            .is_some_and(|relation| relation.table.is_some() && relation.index().is_none())
     };
     let relations = |change: &CatalogChange| match change {
         CatalogChange::Rewire { relation, graphs: Some(_) } => vec![relation.id],

@@ -13,7 +13,7 @@ fn users<'a>(
     catalog
         .relations
         .values()
-        .filter_map(|other| Some((&**other, shared_subscription(spec, other.spec.as_ref()?)?)))
+        .filter_map(|other| Some((&**other, shared_subscription(spec, other.spec()?)?)))
 }
 
 /// A relation may take over from the one that it replaces.
@@ -35,10 +35,8 @@ pub(super) async fn release(frontend: &Frontend, before: &Catalog) -> Vec<Notice
     let now = frontend.catalog();
     let mut notices = Vec::new();
     for gone in before.relations.values() {
-        let Some(spec) = gone
-            .spec
-            .as_ref()
-            .filter(|spec| gone.kind == RelationKind::Table && spec.acknowledges())
+        let Some(spec) =
+            gone.spec().filter(|spec| gone.kind() == RelationKind::Table && spec.acknowledges())
         else {
             continue;
         };

@@ -134,7 +134,7 @@ impl DesiredObject<'_> {
             None => global_object(session, &self.origin.statement.role)?,
             Some(wanted) => match catalog
                 .find_any(&wanted.schema_name, &wanted.name)
-                .filter(|found| found.kind == wanted.kind)
+                .filter(|found| found.kind() == wanted.kind())
             {
                 Some(found) => Some((
                     reader.compared(found, &self.definition)?,

@@ -170,7 +170,7 @@ impl<'a> Reconciliation<'a> {
         for (wanted, table) in &desired.owned_sequences {
             let catalog = self.session.catalog();
             let Some((start, (_, column))) =
-                wanted.sequence.as_ref().and_then(|of| Some((of.start, of.owner.as_ref()?)))
+                wanted.sequence().and_then(|of| Some((of.start, of.owner.as_ref()?)))
             else {
                 continue;
             };
@@ -186,7 +186,7 @@ impl<'a> Reconciliation<'a> {
             if let Some(old) = catalog
                 .relations
                 .values()
-                .find(|old| old.sequence.as_ref().is_some_and(|of| of.owner == owner))
+                .find(|old| old.sequence().is_some_and(|of| of.owner == owner))
             {
                 let sql = format!(
                     "ALTER SEQUENCE {} RENAME TO {}",
@@ -221,7 +221,7 @@ impl<'a> Reconciliation<'a> {
     fn announce_replacements(&mut self, desired: &DesiredObjects<'_>) -> Result<()> {
         self.session.transaction.redefinitions.clear();
         for object in desired.objects.iter().filter(|object| {
-            object.definition.relation.as_ref().is_some_and(|of| of.query.is_some())
+            object.definition.relation.as_ref().is_some_and(|of| of.query().is_some())
         }) {
             let replacement = self.steps(object)?.into_iter().find(|step| step.action == "replace");
             let is_named = replacement.is_some();
@@ -340,7 +340,7 @@ impl<'a> Reconciliation<'a> {
             .objects
             .iter()
             .flat_map(|object| &object.definition.relation)
-            .map(|of| (&of.schema_name, &of.name, of.kind))
+            .map(|of| (&of.schema_name, &of.name, of.kind()))
             .collect();
         let created = statements.iter().filter_map(|scoped| match &scoped.statement.role {
             StatementRole::Prerequisite { kind: "schema", name } => Some(name),
@@ -352,16 +352,16 @@ impl<'a> Reconciliation<'a> {
             DefinitionReader { catalog: &catalog, database: self.session.database() }.relations();
         all.retain(|of| {
             schemas.contains(&of.schema_name)
-                && !wanted.contains(&(&of.schema_name, &of.name, of.kind))
+                && !wanted.contains(&(&of.schema_name, &of.name, of.kind()))
                 && catalog.owns(self.session.user(), &PrivilegeObject::Relation(of.id))
         });
         if let Some(needed) = all
             .iter()
-            .find(|of| self.prunes && of.index.is_none() && desired.external.contains(&of.id))
+            .find(|of| self.prunes && of.index().is_none() && desired.external.contains(&of.id))
         {
             let message = format!(
                 "{} {} would be dropped, but the files use it",
-                needed.kind.name(),
+                needed.kind().name(),
                 needed.qualified_name()
             );
             return Err(Error::user(SqlState::DEPENDENT_OBJECTS, message)
@@ -378,9 +378,9 @@ impl<'a> Reconciliation<'a> {
             let is_unused = |old: &Arc<Relation>| {
                 // Columns use sequences, types and functions without depending on them.
                 catalog.find_any(&old.schema_name, &old.name).is_some_and(|now| {
-                    !matches!(now.kind.name(), "sequence" | "type" | "function")
+                    !matches!(now.kind().name(), "sequence" | "type" | "function")
                         && catalog.dependents(now.id).all(|dependent| {
-                            dependent.index.is_some() || dependent.sequence.is_some()
+                            dependent.index().is_some() || dependent.sequence().is_some()
                         })
                         && catalog.referencing(now.id).all(|(child, _)| child.id == now.id)
                 })
@@ -475,7 +475,7 @@ fn check_unused(catalog: &Catalog, connection: &str) -> Result<()> {
         SqlState::DEPENDENT_OBJECTS,
         format!(
             "connection {connection} cannot be changed while {} {} uses it",
-            user.kind.name(),
+            user.kind().name(),
             user.name
         ),
     )

@@ -39,7 +39,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 fn spec_of(relation: &Relation) -> ConnectorSpec {
-    relation.spec.clone().unwrap_or_default()
+    relation.spec().cloned().unwrap_or_default()
 }
 
 fn source_of(catalog: &Catalog, table: &Relation) -> Result<Arc<Relation>> {
@@ -137,7 +137,7 @@ pub(crate) async fn run(
                 catalog
                     .cdc_tables(source.id)
                     .filter(|table| table.schema_name == *into)
-                    .filter_map(|table| table.spec.as_ref()),
+                    .filter_map(|table| table.spec()),
             );
             names.retain(|name| {
                 listed.contains(name) != *are_excluded
@@ -222,14 +222,13 @@ pub(crate) fn with_generated_names(
     catalog: &Catalog,
     create: &CreateRelation,
 ) -> Result<Option<CreateRelation>> {
-    let Some(spec) = create.relation.spec.as_ref().filter(|spec| spec.is_cdc() && !create.exists)
-    else {
+    let Some(spec) = create.relation.spec().filter(|spec| spec.is_cdc() && !create.exists) else {
         return Ok(None);
     };
     let (spec, mut create) =
         (cdc::with_generated_names(spec, &create.relation.name), create.clone());
     if let Some(other) = catalog.relations.values().find(|other| {
-        other.spec.as_ref().is_some_and(|other| cdc::share_replication_identity(other, &spec))
+        other.spec().is_some_and(|other| cdc::share_replication_identity(other, &spec))
     }) {
         let message = format!(
             "source \"{}\" reads this server with the same slot.name or server.id",
@@ -241,7 +240,7 @@ pub(crate) fn with_generated_names(
     if let Some(graph) = &mut create.graph {
         graph.configure(create.relation.id, &spec);
     }
-    create.relation.spec = Some(spec);
+    create.relation.set_spec(Some(spec));
     Ok(Some(create))
 }
 
@@ -258,7 +257,7 @@ pub(crate) async fn release(frontend: &Frontend, before: &Catalog) -> Vec<Notice
                 revealed.ask(&cancel, cdc::tear_down(&revealed.spec)).await?;
             } else if let Ok(source) = source_of(&now, gone) {
                 let others: Vec<&ConnectorSpec> =
-                    now.cdc_tables(source.id).filter_map(|table| table.spec.as_ref()).collect();
+                    now.cdc_tables(source.id).filter_map(|table| table.spec()).collect();
                 let revealed = ResolvedCdcSource::of(frontend, &now, &source)?;
                 revealed.ask(&cancel, cdc::detach(&revealed.spec, &spec_of(gone), &others)).await?;
             }

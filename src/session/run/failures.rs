@@ -45,7 +45,7 @@ pub(crate) fn of_verification(
     let catalog = session.catalog();
     let BoundStatement::Query(select) = bound else { return done };
     let views = select.reads.iter().filter(|id| {
-        catalog.relations.get(id).is_some_and(|r| r.kind == RelationKind::MaterializedView)
+        catalog.relations.get(id).is_some_and(|r| r.kind() == RelationKind::MaterializedView)
     });
     if views.copied().all(|view| catalog.may_see_inputs(session.user(), view)) {
         return done;

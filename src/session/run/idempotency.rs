@@ -79,7 +79,7 @@ pub(crate) async fn insert(
         Privilege::Insert,
         &PrivilegeObject::Relation(relation.id),
     ) {
-        let message = format!("permission denied for {} {}", relation.kind.name(), relation.name);
+        let message = format!("permission denied for {} {}", relation.kind().name(), relation.name);
         return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, message));
     }
     let keys = keys_of(&session.frontend, relation).await?;

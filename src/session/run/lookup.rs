@@ -31,7 +31,7 @@ fn check_readable(session: &Session, relation: &Relation) -> Result<()> {
     if session.catalog().may_select(session.user(), relation) {
         return Ok(());
     }
-    let message = format!("permission denied for {} {}", relation.kind.name(), relation.name);
+    let message = format!("permission denied for {} {}", relation.kind().name(), relation.name);
     Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, message))
 }
 

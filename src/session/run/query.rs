@@ -139,11 +139,11 @@ pub(crate) fn stale_warnings(point: &ReadPoint, reads: &[ObjectId]) -> Vec<Notic
             .get(&JobId::from(*id))
             .filter(|job| matches!(job.status, JobStatus::Quarantined { .. }))?;
         // A stale index is not used.
-        let relation = catalog.relations.get(id).filter(|relation| relation.index.is_none())?;
+        let relation = catalog.relations.get(id).filter(|relation| relation.index().is_none())?;
         let millis = point.committed(*id).millis().max(relation.created_ms);
         let time = chrono::DateTime::from_timestamp_millis(millis as i64)?
             .format("%Y-%m-%d %H:%M:%S%.3f+00");
-        let (kind, name) = (relation.kind.name(), &relation.name);
+        let (kind, name) = (relation.kind().name(), &relation.name);
         Some(Notice::warning(
             "01000",
             format!(
@@ -163,7 +163,7 @@ pub(crate) fn stale_warnings(point: &ReadPoint, reads: &[ObjectId]) -> Vec<Notic
 
 /// False only for an index that is out of sync with its table.
 fn is_readable(point: &ReadPoint, relation: ObjectId) -> bool {
-    let index = point.catalog().relations.get(&relation).and_then(|r| r.index.as_ref());
+    let index = point.catalog().relations.get(&relation).and_then(|r| r.index());
     index.is_none_or(|index| point.indexes(index.table).any(|id| id == relation))
 }
 
@@ -281,7 +281,7 @@ async fn pin_at(
                 .catalog()
                 .relations
                 .get(id)
-                .is_some_and(|r| r.kind == RelationKind::Table && r.spec.is_none())
+                .is_some_and(|r| r.kind() == RelationKind::Table && r.spec().is_none())
         };
         if read.collected > read.committed
             && session.transaction.is_open()
@@ -354,7 +354,7 @@ fn reads_changed_view(session: &Session, reads: &[ObjectId]) -> bool {
     }
     let catalog = session.view.stored();
     let is_view = |r: &ObjectId| {
-        catalog.relations.get(r).is_some_and(|r| r.kind == RelationKind::MaterializedView)
+        catalog.relations.get(r).is_some_and(|r| r.kind() == RelationKind::MaterializedView)
     };
     let views: Vec<ObjectId> = reads.iter().copied().filter(is_view).collect();
     upstream(&catalog, &views)

@@ -59,9 +59,9 @@ async fn rebuild_group(
                 | RelationKind::Subscription
         )
     };
-    if let Some(other) = all.iter().find(|r| !is_computed(r.kind)) {
-        let (kind, name) = (other.kind.name(), &other.name);
-        let (message, hint) = match other.kind {
+    if let Some(other) = all.iter().find(|r| !is_computed(r.kind())) {
+        let (kind, name) = (other.kind().name(), &other.name);
+        let (message, hint) = match other.kind() {
             RelationKind::Sink => {
                 let hint = "Drop the sink, run RECOVER, and create it again with an empty target: \
                             a new sink does not send missed deletes.";
@@ -70,7 +70,7 @@ async fn rebuild_group(
             RelationKind::Function => {
                 let message = format!(
                     "{} \"{}\" cannot be rebuilt: {kind} \"{name}\" reads it",
-                    first.kind.name(),
+                    first.kind().name(),
                     first.name
                 );
                 (message, "Drop the function and create it again.")
@@ -82,7 +82,7 @@ async fn rebuild_group(
         };
         return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message).with_hint(hint));
     }
-    let what = format!("{} \"{}\"", first.kind.name(), first.name);
+    let what = format!("{} \"{}\"", first.kind().name(), first.name);
     let rebuilt = replace::rebuild(session, relations, cancel)
         .await
         .map_err(|error| error.context(format_args!("{what} cannot be rebuilt")))?;

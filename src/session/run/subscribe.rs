@@ -171,7 +171,7 @@ pub(crate) async fn follow(
         .get(&follow.relation)
         .ok_or_else(|| Error::user(SqlState::UNDEFINED_TABLE, "the relation was dropped"))?;
     let subscription =
-        follow.subscription.and_then(|id| catalog.relations.get(&id)?.subscription.as_ref());
+        follow.subscription.and_then(|id| catalog.relations.get(&id)?.subscription());
     let named = follow.subscription.zip(match (&follow.to, follow.begin) {
         (FeedDestination::Cursor(name), FeedBegin::Last) => Some(name),
         _ => None,

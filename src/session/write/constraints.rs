@@ -86,8 +86,7 @@ pub(crate) async fn set_deferred(
     for name in names {
         let named = |relation: &Arc<Relation>| {
             let unique = relation
-                .index
-                .as_ref()
+                .index()
                 .and_then(|index| index.details.constraint)
                 .filter(|_| relation.name == *name);
             let is_fixed = relation.has_primary_key() && relation.key_name() == *name

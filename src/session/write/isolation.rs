@@ -80,7 +80,7 @@ pub(crate) async fn snapshot(
         .continued(now.clone(), transaction.created.clone());
     let is_newer = |id: &ObjectId| {
         point.frontier(*id).is_none()
-            && point.relation(*id).is_ok_and(|(relation, _)| relation.index.is_none())
+            && point.relation(*id).is_ok_and(|(relation, _)| relation.index().is_none())
     };
     if reads.iter().any(is_newer) {
         return Err(failure("a relation that is newer than the snapshot")
@@ -103,7 +103,7 @@ fn missing_values(then: &Catalog, now: &Catalog, reads: &[ObjectId]) -> Result<V
     for (old, new) in reads
         .iter()
         .filter_map(|id| then.relations.get(id).zip(now.relations.get(id)))
-        .filter(|(old, new)| old != new && new.index.is_none())
+        .filter(|(old, new)| old != new && new.index().is_none())
     {
         for (position, column) in new
             .columns
@@ -203,7 +203,7 @@ pub(crate) async fn validate_reads(session: &mut Session, cancel: &CancelToken) 
         catalog
             .relations
             .get(id)
-            .is_some_and(|r| r.kind == RelationKind::Table && r.cdc_source().is_none())
+            .is_some_and(|r| r.kind() == RelationKind::Table && r.cdc_source().is_none())
     };
     let tables: BTreeSet<ObjectId> = query::upstream(&catalog, &reads)
         .into_iter()

@@ -59,7 +59,7 @@ impl PlanDependencies {
         };
         let mut changed = now.relations.changes_since(then).filter_map(|(id, _)| then.get(&id));
         changed.find(|old| {
-            (old.kind == RelationKind::View || old.function.is_some())
+            (old.kind() == RelationKind::View || old.function().is_some())
                 && old.depends_on.iter().all(may_be_read)
         })
     }

@@ -373,16 +373,11 @@ pub(super) fn arbiters(
     table: &Relation,
     conflict: Option<&ConflictClause>,
 ) -> Result<Vec<KeySpec>> {
-    let spec = |id: &ObjectId| match catalog
-        .relations
-        .get(id)
-        .ok_or_else(|| altered(table))?
-        .index
-        .as_ref()
-    {
-        Some(index) => Ok(KeySpec::of_index(*id, index)),
-        None => Ok(KeySpec::of_columns(table.id, &table.key)),
-    };
+    let spec =
+        |id: &ObjectId| match catalog.relations.get(id).ok_or_else(|| altered(table))?.index() {
+            Some(index) => Ok(KeySpec::of_index(*id, index)),
+            None => Ok(KeySpec::of_columns(table.id, &table.key)),
+        };
     conflict.iter().flat_map(|conflict| &conflict.arbiters).map(spec).collect()
 }
 

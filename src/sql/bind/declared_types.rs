@@ -168,7 +168,7 @@ impl Binder<'_> {
     fn user_type(&self, name: &ast::ObjectName) -> Result<Option<ColumnDef>> {
         let is_type = self
             .find(&self.qualified(name)?)
-            .is_some_and(|relation| relation.kind == RelationKind::Type);
+            .is_some_and(|relation| relation.kind() == RelationKind::Type);
         if is_type { self.named_type(name) } else { Ok(None) }
     }
 
@@ -178,7 +178,7 @@ impl Binder<'_> {
             return Ok(None);
         }
         let relation = self.relation(name)?;
-        if relation.kind != RelationKind::Type {
+        if relation.kind() != RelationKind::Type {
             refuse(&[(self.for_view, "the row type of a table in a view")])
                 .map_err(|e| e.with_hint("Use CREATE TYPE."))?;
             return composite(

@@ -109,7 +109,7 @@ impl Binder<'_> {
         if let Some(found) = self.find_backfilling(name) {
             return Error::user(
                 SqlState::UNDEFINED_TABLE,
-                format!("{} \"{}\" is still being created", found.kind.name(), found.name),
+                format!("{} \"{}\" is still being created", found.kind().name(), found.name),
             )
             .with_hint("SHOW JOBS shows its progress, and WAIT waits for it.");
         }
@@ -150,7 +150,7 @@ impl Binder<'_> {
         if self.for_view && relation.is_temporary() && !is_temporary_view {
             return Err(Error::unsupported("views and sinks must not use temporary tables"));
         }
-        match relation.kind {
+        match relation.kind() {
             RelationKind::View => {}
             RelationKind::Type => {
                 return Err(Error::user(
@@ -196,8 +196,7 @@ impl Binder<'_> {
                     relation.name
                 )));
             }
-            RelationKind::Source
-                if relation.spec.as_ref().is_some_and(|spec| spec.has_snapshots()) => {}
+            RelationKind::Source if relation.spec().is_some_and(|spec| spec.has_snapshots()) => {}
             RelationKind::Source if !self.for_view && !self.parsed.tree.has_limit() => {
                 return Err(Error::user(
                     SqlState::FEATURE_NOT_SUPPORTED,

@@ -63,7 +63,7 @@ impl ViewOptions {
 
     /// Parses the options from a view's stored definition.
     pub fn of(view: &Relation) -> Self {
-        if !matches!(view.kind, RelationKind::View | RelationKind::MaterializedView) {
+        if !matches!(view.kind(), RelationKind::View | RelationKind::MaterializedView) {
             return ViewOptions::default();
         }
         let text = view.definition.to_lowercase();

@@ -69,7 +69,7 @@ impl Binder<'_> {
             PrivilegeObject::Relation(id) => match self.context.catalog.relations.get(id) {
                 None => (format!("relation with number {id}"), id.to_string()),
                 Some(r) => {
-                    let kind = r.kind.name();
+                    let kind = r.kind().name();
                     (
                         format!("{kind} {}", r.name),
                         format!("{} {}.{}", kind.to_uppercase(), r.schema_name, r.name),
@@ -182,11 +182,10 @@ fn check_create(binder: &Binder<'_>, create: &CreateRelation) -> Result<()> {
     if create.exists {
         return Ok(());
     }
-    create.relation.subscription.iter().try_for_each(|subscription| {
+    create.relation.subscription().into_iter().try_for_each(|subscription| {
         binder.check_privilege(Privilege::Select, &PrivilegeObject::Relation(subscription.of))
     })?;
-    let table =
-        create.relation.index.as_ref().map(|index| index.table).or(create.relation.owning_table());
+    let table = create.relation.index().map(|index| index.table).or(create.relation.owning_table());
     table.map_or(Ok(()), |table| binder.check_relation_owner(table))
 }
 
@@ -465,7 +464,7 @@ fn set_owner(
             .catalog
             .relations
             .get(id)
-            .filter(|found| found.kind == RelationKind::Index)
+            .filter(|found| found.kind() == RelationKind::Index)
     {
         binder.check_relation_owner(index.id)?;
         if owner != ROOT
@@ -543,7 +542,7 @@ fn objects(binder: &Binder<'_>, named: &GrantTargets) -> Result<Vec<PrivilegeObj
                 there(PrivilegeObject::Schema(schema.clone()))?;
             }
             let wanted = |r: &&Arc<eddyline_protocol::Relation>| {
-                kinds.contains(&r.kind) && schemas.contains(&r.schema_name)
+                kinds.contains(&r.kind()) && schemas.contains(&r.schema_name)
             };
             Ok(catalog
                 .relations
@@ -579,7 +578,7 @@ fn relation(
     name: &sqlparser::ast::ObjectName,
 ) -> Result<PrivilegeObject> {
     let found = binder.relation(name)?;
-    match kind.filter(|kind| *kind != found.kind) {
+    match kind.filter(|kind| *kind != found.kind()) {
         Some(kind) => Err(Error::user(
             SqlState::WRONG_OBJECT_TYPE,
             format!("\"{}\" is not a {}", found.name, kind.name()),

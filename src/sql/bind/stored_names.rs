@@ -30,7 +30,7 @@ impl DependencyNames {
     ) -> Option<&'c std::sync::Arc<Relation>> {
         let bound = self.0.iter().filter(|input| input.name == name && input.schema == schema);
         let mut bound = bound.filter_map(|input| catalog.relations.get(&input.id));
-        bound.find(|found| found.function.is_none()).or_else(|| catalog.find(schema, name))
+        bound.find(|found| found.function().is_none()).or_else(|| catalog.find(schema, name))
     }
 
     /// The names and positions of the columns that the definition sees in a relation.

@@ -46,8 +46,7 @@ pub struct AlterConnector {
 impl AlterConnector {
     /// The catalog change for this state of the relation.
     pub fn applied_to(&self, relation: &Relation) -> CatalogChange {
-        let mut options =
-            relation.spec.as_ref().map(|spec| spec.options.clone()).unwrap_or_default();
+        let mut options = relation.spec().map(|spec| spec.options.clone()).unwrap_or_default();
         for (name, value) in &self.values {
             match value {
                 Some(value) => options.insert(name.clone(), value.clone()),

@@ -25,7 +25,7 @@ pub(crate) fn plan_table(
     distribution: usize,
 ) -> Result<FragmentGraph> {
     let (mut builder, stored, spec) =
-        (GraphBuilder::new(table), table.schema(), table.spec.clone().unwrap_or_default());
+        (GraphBuilder::new(table), table.schema(), table.spec().cloned().unwrap_or_default());
     let mut statements = None;
     if !spec.key.is_empty() && !table.append_only {
         let open = builder.begin(stored.clone(), Parallelism::Single, |_, _| {

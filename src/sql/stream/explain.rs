@@ -60,7 +60,7 @@ pub(crate) fn bind_explain(
         BoundStatement::CreateRelation(created) => match &created.graph {
             None => lines.push(format!(
                 "{} {}: no streaming job",
-                created.relation.kind.name(),
+                created.relation.kind().name(),
                 created.relation.name
             )),
             Some(graph) => {

@@ -375,8 +375,8 @@ impl GraphBuilder {
         schema: SchemaRef,
     ) -> Result<OpenFragment> {
         let spec = relation
-            .spec
-            .clone()
+            .spec()
+            .cloned()
             .ok_or_else(|| Error::internal(format!("source {} has no connector", relation.name)))?;
         let fields = vec![
             Field::new("split", DataType::Utf8, false),

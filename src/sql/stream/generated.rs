@@ -109,7 +109,7 @@ pub(super) fn planned(
 /// The generated columns in which a connector's rows cannot have NULL. Its plan has one filter for
 /// each.
 pub fn required_generated(relation: &Relation) -> Vec<&ColumnDef> {
-    let is_checked = relation.spec.as_ref().is_some_and(|spec| !spec.is_pushed());
+    let is_checked = relation.spec().is_some_and(|spec| !spec.is_pushed());
     relation
         .columns
         .iter()

@@ -128,7 +128,7 @@ impl StreamPlanner<'_> {
             return None;
         }
         let is_usable = |index: &&Arc<Relation>| {
-            index.index.as_ref().is_some_and(|of| of.is_covering() && !of.details.is_unique)
+            index.index().is_some_and(|of| of.is_covering() && !of.details.is_unique)
         };
         let mut candidates: Vec<&Arc<Relation>> = std::iter::once(base)
             .chain(self.catalog.dependents(base.id).filter(is_usable))
@@ -141,7 +141,7 @@ impl StreamPlanner<'_> {
             } else {
                 table.key.len()
             };
-            let own = relation.index.as_ref().map_or(primary, |of| of.columns.len());
+            let own = relation.index().map_or(primary, |of| of.columns.len());
             let order = table.key[..own]
                 .iter()
                 .map(|key| keys.iter().position(|at| read[*at] == key.column))
@@ -199,7 +199,7 @@ impl StreamPlanner<'_> {
         let dominant = dominant
             .filter(|side| shared[*side].is_some() && (join.kind == JoinKind::Inner || *side == 1));
         let uses_index = dominant.is_some()
-            || shared.iter().flatten().any(|input| input.relation.index.is_some());
+            || shared.iter().flatten().any(|input| input.relation.index().is_some());
         let current_side = dominant.unwrap_or(usize::from(shared[1].is_some()));
         let (Some(current), streamed) =
             (shared[current_side].take(), shared[1 - current_side].take())
@@ -383,7 +383,7 @@ impl StreamOpDescription for IndexJoinOp {
             .streamed
             .iter()
             .chain([&self.current])
-            .map(|input| format!("{} {}", input.relation.kind.name(), input.relation.name))
+            .map(|input| format!("{} {}", input.relation.kind().name(), input.relation.name))
             .collect();
         let residual =
             self.join.residual.as_ref().map_or(String::new(), |r| format!(" where {}", r.text));

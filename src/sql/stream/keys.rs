@@ -25,11 +25,11 @@ pub(super) fn distributed_columns(catalog: &Catalog, table: &Relation) -> usize 
     let namesake = || {
         catalog
             .find_any(&table.schema_name, &table.name)
-            .filter(|old| old.kind == RelationKind::Table && old.key.len() == table.key.len())
+            .filter(|old| old.kind() == RelationKind::Table && old.key.len() == table.key.len())
     };
     // Statements and captured changes arrive through one shard anyway.
-    let has_parallel_ingestion =
-        table.cdc_source().is_none() && (table.spec.is_some() || table.time != Default::default());
+    let has_parallel_ingestion = table.cdc_source().is_none()
+        && (table.spec().is_some() || table.time != Default::default());
     match catalog.relations.get(&table.id).or_else(namesake).and_then(|old| catalog.rows_table(old))
     {
         Some(stored) => stored.distribution.max(1),

@@ -188,7 +188,7 @@ impl StreamPlanner<'_> {
         }
         let wanted: Vec<usize> =
             scan.projection.clone().unwrap_or_else(|| (0..relation.columns.len()).collect());
-        if relation.kind == RelationKind::Source {
+        if relation.kind() == RelationKind::Source {
             let all: Vec<usize> = (0..relation.columns.len()).collect();
             let source = with_watermarks(
                 source_plan(self.catalog, &relation, need_key)?,

@@ -125,7 +125,7 @@ fn cheapest(
     relation: &Relation,
 ) -> Result<LoweredQuery> {
     let context = &binder.context;
-    let has_choice = relation.kind == RelationKind::MaterializedView
+    let has_choice = relation.kind() == RelationKind::MaterializedView
         && context.orders_joins()
         && plan.has(|node| matches!(node, LogicalPlan::Join(_)));
     let statistics = (has_choice || binder.is_explained.get())
@@ -155,8 +155,8 @@ pub(crate) fn plan_query(
     relation: &Relation,
 ) -> Result<StreamJob> {
     let names = planned.names.clone();
-    let target = match &relation.spec {
-        Some(spec) if relation.kind == RelationKind::Sink => {
+    let target = match relation.spec() {
+        Some(spec) if relation.kind() == RelationKind::Sink => {
             Some(sink::SinkPlanner::of(spec, &names)?)
         }
         _ => None,

@@ -176,7 +176,7 @@ impl InputRewirer<'_> {
             return Err(obstacle("has another type"));
         }
         // An index stores every column as nullable.
-        if new.nullable && !column.nullable && self.reader.index.is_none() {
+        if new.nullable && !column.nullable && self.reader.index().is_none() {
             return Err(RewireObstacle { is_nullability: true, ..obstacle("can be NULL") });
         }
         Ok(at)
@@ -216,7 +216,7 @@ impl InputRewirer<'_> {
 
     /// An index names columns by position, and a covering one has all of them.
     fn check_index(&self) -> RewireResult<()> {
-        let Some(index) = &self.reader.index else { return Ok(()) };
+        let Some(index) = self.reader.index() else { return Ok(()) };
         let used: Vec<usize> =
             (0..self.old.relation.columns.len()).filter(|at| index.uses(*at)).collect();
         let is_complete =
@@ -352,7 +352,7 @@ pub fn has_same_state(running: &FragmentGraph, new: &FragmentGraph) -> bool {
 
 /// The state of a relation's job that a rebuild cannot compute again.
 pub fn irrecoverable_state(catalog: &Catalog, relation: &Relation) -> Vec<LostState> {
-    let is_derived = matches!(relation.kind, RelationKind::MaterializedView | RelationKind::Sink);
+    let is_derived = matches!(relation.kind(), RelationKind::MaterializedView | RelationKind::Sink);
     let Some(job) = catalog
         .jobs
         .get(&relation.id.into())

@@ -37,8 +37,7 @@ pub(crate) fn check_generated(binder: &Binder<'_>, relation: &Relation) -> Resul
         lower::check_generated(&expr)?;
         let is_volatile = expr
             .has(|part| matches!(part, Logical::ScalarFunction(call) if call.name() == PROCTIME));
-        if is_volatile
-            && relation.spec.as_ref().is_some_and(|spec| spec.retracts() && spec.key.is_empty())
+        if is_volatile && relation.spec().is_some_and(|spec| spec.retracts() && spec.key.is_empty())
         {
             return Err(Error::unsupported(
                 "proctime() is not supported in a source that deletes rows without a key",
@@ -73,8 +72,7 @@ pub(crate) fn source_plan(
     need_key: bool,
 ) -> Result<StreamPlan> {
     let spec = relation
-        .spec
-        .as_ref()
+        .spec()
         .ok_or_else(|| Error::internal(format!("{} has no connector", relation.name)))?;
     let need_key = need_key && !spec.retracts();
     let mut schema: Vec<Field> =
@@ -307,7 +305,7 @@ pub(crate) fn table_graph(
     watermark
         .map_or(Ok(()), |(def, origin)| builder.push_watermark(&mut dml, relation, def, origin))?;
     let mut feeds = vec![builder.close(dml)];
-    if relation.spec.as_ref().is_some_and(|s| !s.is_pushed()) {
+    if relation.spec().is_some_and(|s| !s.is_pushed()) {
         let source = source_plan(catalog, &Arc::new(relation.clone()), has_row_id)?;
         let mut open = builder.open(&source)?;
         watermark.map_or(Ok(()), |(def, origin)| {

@@ -162,7 +162,7 @@ fn views_record_what_they_read_and_how_they_are_keyed() {
     assert_eq!(relation.key, [2]);
     assert_eq!(relation.depends_on.len(), 2, "the view and the table below it");
     let ages = session.catalog.find("public", "ages").unwrap();
-    assert_eq!(ages.kind, RelationKind::MaterializedView);
+    assert_eq!(ages.kind(), RelationKind::MaterializedView);
     assert_eq!(ages.key, [0]);
     assert!(
         matches!(session.bind("CREATE MATERIALIZED VIEW IF NOT EXISTS v AS SELECT 1"), Ok(BoundStatement::CreateRelation(c)) if c.exists)

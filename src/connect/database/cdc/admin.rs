@@ -271,7 +271,7 @@ impl UpstreamAdmin {
         table: &Relation,
         offsets: &Offsets,
     ) -> Result<Option<TableMigration>> {
-        let options = CdcTableOptions::parse(&table.spec.clone().unwrap_or_default())?;
+        let options = CdcTableOptions::parse(&table.spec().cloned().unwrap_or_default())?;
         let mut schema = CdcTableState::load(offsets, table)?.unwrap_or_default().schema;
         schema.observe(self.describe(&options).await?);
         schema.bind(table);

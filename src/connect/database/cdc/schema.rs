@@ -69,7 +69,7 @@ pub(super) struct TrackedSchema {
 
 /// The columns that upstream columns fill, with their positions.
 pub(super) fn captured_columns(table: &Relation) -> impl Iterator<Item = (usize, &ColumnDef)> {
-    let timestamp = table.spec.as_ref().and_then(|spec| spec.options.get(INCLUDE_TIMESTAMP));
+    let timestamp = table.spec().and_then(|spec| spec.options.get(INCLUDE_TIMESTAMP));
     table.columns.iter().enumerate().filter(move |(_, column)| {
         !table.append_only && !column.hidden && Some(&column.name) != timestamp
     })

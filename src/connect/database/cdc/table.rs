@@ -145,7 +145,7 @@ impl CdcTableState {
                 .bindings
                 .retain(|binding| state.columns.contains(&table.columns[binding.position].name));
             // That release did not follow changes of types in a table with `(*)`.
-            let is_discovered = CdcTableOptions::parse(&table.spec.clone().unwrap_or_default())?
+            let is_discovered = CdcTableOptions::parse(&table.spec().cloned().unwrap_or_default())?
                 .changes_schema
                 == Some(true);
             for binding in schema
@@ -167,7 +167,7 @@ impl<S> CdcTable<S> {
         source: &CdcSourceOptions,
         stored: Option<CdcTableState>,
     ) -> Result<Self> {
-        let options = CdcTableOptions::parse(&relation.spec.clone().unwrap_or_default())?;
+        let options = CdcTableOptions::parse(&relation.spec().cloned().unwrap_or_default())?;
         let mut table = CdcTable {
             relation: relation.clone(),
             name: options.table(source)?,
@@ -197,7 +197,7 @@ impl<S> CdcTable<S> {
     }
 
     pub fn spec(&self) -> &ConnectorSpec {
-        self.relation.spec.as_ref().expect("its options were parsed")
+        self.relation.spec().expect("its options were parsed")
     }
 
     pub fn has_key(&self) -> bool {

@@ -262,7 +262,7 @@ async fn compare<D: CdcDatabase>(
     is_running: bool,
 ) -> Result<TableComparison> {
     let mut database = D::connect(options).await?;
-    let own = CdcTableOptions::parse(&table.spec.clone().unwrap_or_default())?;
+    let own = CdcTableOptions::parse(&table.spec().cloned().unwrap_or_default())?;
     let definition = database.describe(&own.table(options)?, false, own.inherits).await??;
     let mut schema = CdcTableState::load(&copy.pin().await?, table)?.unwrap_or_default().schema;
     schema.observe(definition.clone());

@@ -198,7 +198,7 @@ impl MetaSimulation {
                 else {
                     return;
                 };
-                if table.kind == RelationKind::Table {
+                if table.kind() == RelationKind::Table {
                     self.alter(&table.clone());
                 }
             }

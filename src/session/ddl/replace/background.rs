@@ -34,7 +34,7 @@ pub(crate) fn is_requested(session: &Session, replace: &ReplaceRelations) -> boo
         && catalog
             .relations
             .get(&replace.relations[0])
-            .is_some_and(|old| old.kind == RelationKind::MaterializedView)
+            .is_some_and(|old| old.kind() == RelationKind::MaterializedView)
 }
 
 /// Refuses to drop relations, or columns of one, that a replacement in the background reads.

@@ -301,7 +301,7 @@ async fn changes_hidden_keys(
     let view = catalog
         .relations
         .values()
-        .find(|of| of.table == Some(old.table) && of.kind == RelationKind::MaterializedView);
+        .find(|of| of.table == Some(old.table) && of.kind() == RelationKind::MaterializedView);
     let is_hidden = |at: &usize| {
         view.zip(old.columns[*at]).is_some_and(|(view, column)| view.columns[column].hidden)
     };
@@ -391,8 +391,8 @@ pub(super) async fn drain_sink(
     old: &Relation,
     cancel: &CancelToken,
 ) -> Result<Option<Notice>> {
-    let Some(spec) = old.spec.as_ref().filter(|_| {
-        old.kind == RelationKind::Sink && !session.transaction.created.contains(&old.id)
+    let Some(spec) = old.spec().filter(|_| {
+        old.kind() == RelationKind::Sink && !session.transaction.created.contains(&old.id)
     }) else {
         return Ok(None);
     };

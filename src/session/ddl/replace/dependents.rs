@@ -3,6 +3,7 @@
 use crate::prepared::BindEnvironment;
 use crate::session::{Session, SessionStatement};
 use eddyline_protocol::LostState;
+use eddyline_protocol::RelationBody;
 use eddyline_protocol::catalog::{BoundInput, CatalogChange};
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::replacement::InputDifference;
@@ -139,8 +140,7 @@ impl ReplacementCatalogs {
 
     /// What a subscription loses. Its cursors then fail, so no reader gets wrong rows.
     pub fn lost_changes(&self, relation: &Relation) -> Vec<LostState> {
-        let pair =
-            relation.subscription.as_ref().and_then(|subscription| self.pair(subscription.of));
+        let pair = relation.subscription().and_then(|subscription| self.pair(subscription.of));
         Vec::from_iter(
             pair.filter(|(old, new)| !old.feed_continues_in(new))
                 .map(|_| LostState::RetainedChanges),
@@ -162,14 +162,14 @@ impl ReplacementCatalogs {
             inputs: self.before.inputs_of(old).iter().map(input).collect(),
             ..old.clone()
         };
-        let parents = new
-            .index
-            .iter_mut()
-            .map(|index| &mut index.table)
-            .chain(new.subscription.iter_mut().map(|of| &mut of.of));
+        let parent = match &mut new.body {
+            RelationBody::Index(index) => Some(&mut index.table),
+            RelationBody::Subscription(subscription) => Some(&mut subscription.of),
+            _ => None,
+        };
         new.depends_on
             .iter_mut()
-            .chain(parents)
+            .chain(parent)
             .for_each(|id| *id = self.successors.get(id).copied().unwrap_or(*id));
         new
     }
@@ -183,7 +183,7 @@ impl ReplacementCatalogs {
             session,
             &self.after,
             &self.redirected(old),
-            !self.is_rewrite && old.function.is_none(),
+            !self.is_rewrite && old.function().is_none(),
         )
     }
 
@@ -206,14 +206,14 @@ impl ReplacementCatalogs {
             return Err(Error::user(SqlState::DEPENDENT_OBJECTS, message)
                 .with_hint("Drop the sink first, then create it again."));
         }
-        if old.index.as_ref().is_some_and(|index| index.details.is_unique || self.rebuilds_indexes)
+        if old.index().is_some_and(|index| index.details.is_unique || self.rebuilds_indexes)
             && !old.is_retired()
         {
             return Ok(Err(RewireObstacle::new("its rows are needed before the commit")));
         }
         let job = self.before.jobs.get(&old.id.into());
-        if old.query.is_none() {
-            if old.function.is_some() {
+        if old.query().is_none() {
+            if old.function().is_some() {
                 self.rebuild(session, old).map_err(|error| incompatible(old, &error))?;
             }
             relation.inputs.clear();
@@ -233,7 +233,7 @@ impl ReplacementCatalogs {
             .filter(|(root, _)| root.table.is_none() && old.depends_on.contains(&root.id));
         if inlined.is_some() {
             let is_index = |id: &ObjectId| {
-                self.after.relations.get(id).is_some_and(|input| input.index.is_some())
+                self.after.relations.get(id).is_some_and(|input| input.index().is_some())
             };
             relation.depends_on.retain(is_index);
             relation
@@ -246,11 +246,11 @@ impl ReplacementCatalogs {
                 relation: Relation { columns: replanned.relation.columns, ..relation },
                 graph: None,
             }),
-            (Some(job), Some(sources)) if sources.0.kind == RelationKind::Source => {
+            (Some(job), Some(sources)) if sources.0.kind() == RelationKind::Source => {
                 self.over_source(sources, relation, replanned, job)
             }
             (Some(_), Some((view, _))) if !self.has_same_query(session, old, &replanned) => {
-                let part = if view.function.is_some() { "function" } else { "the query of view" };
+                let part = if view.function().is_some() { "function" } else { "the query of view" };
                 Err(RewireObstacle::new(format!("{part} \"{}\" is part of its plan", view.name)))
             }
             (Some(job), _) => self.rewired(session, old, relation, job),
@@ -263,13 +263,12 @@ impl ReplacementCatalogs {
         self.before
             .relations
             .get(&self.root)?
-            .function
-            .as_ref()
-            .and(old.query.as_ref())
+            .function()
+            .and(old.query())
             .and(self.before.jobs.get(&old.id.into()))?;
         let mut inputs = old.depends_on.iter().filter_map(|id| self.before.relations.get(id));
         inputs.find(|input| {
-            input.kind == RelationKind::Type
+            input.kind() == RelationKind::Type
                 && self.before.with_dependents([self.root]).contains(&input.id)
         })
     }
@@ -289,9 +288,8 @@ impl ReplacementCatalogs {
         job: &Job,
     ) -> KeepOutcome {
         let is_same_data = old
-            .spec
-            .as_ref()
-            .zip(new.spec.as_ref())
+            .spec()
+            .zip(new.spec())
             .is_some_and(|(old, new)| eddyline_connect::has_same_offsets(old, new));
         if !is_same_data {
             return Err(RewireObstacle::new(format!("source \"{}\" reads other data", old.name)));
@@ -365,7 +363,8 @@ impl ReplacementCatalogs {
                     .filter_map(|new| Some((adopted(new.graph, job, &self.before)?, new.relation)));
                 let (graph, loosened) =
                     plans.find(|(graph, _)| is_same_plan(graph, &job.graph)).ok_or(obstacle)?;
-                (relation.columns, relation.spec) = (loosened.columns, loosened.spec);
+                relation.set_spec(loosened.spec().cloned());
+                relation.columns = loosened.columns;
                 rewire(graph, &self.loosened)?
             }
             rewired => rewired?,
@@ -454,13 +453,13 @@ fn plan_with(
     let mut create =
         created(&adjust(BindEnvironment::for_relation(session, catalog, relation)), &statement)?;
     // The text of a sink lacks its credentials, and later ALTERs follow it.
-    if let Some((spec, stored)) = create.relation.spec.as_mut().zip(relation.spec.as_ref()) {
-        (spec.options, spec.encode_options) =
-            (stored.options.clone(), stored.encode_options.clone());
-        create.relation.definition.clone_from(&relation.definition);
+    if let Some((spec, stored)) = create.relation.spec_mut().zip(relation.spec()) {
+        spec.options.clone_from(&stored.options);
+        spec.encode_options.clone_from(&stored.encode_options);
         if let Some(graph) = &mut create.graph {
             graph.configure(NEW_RELATION, spec);
         }
+        create.relation.definition.clone_from(&relation.definition);
     }
     Ok(create)
 }
@@ -485,7 +484,7 @@ pub(super) fn created(
 
 pub(super) fn incompatible(reader: &Relation, error: &Error) -> Error {
     if error.sqlstate() == SqlState::INSUFFICIENT_PRIVILEGE {
-        let (kind, name) = (reader.kind.name(), &reader.name);
+        let (kind, name) = (reader.kind().name(), &reader.name);
         let message = format!(
             "{kind} {name} reads the relation, and cannot be rebuilt as its owner {}: {}",
             reader.owner,
@@ -496,7 +495,7 @@ pub(super) fn incompatible(reader: &Relation, error: &Error) -> Error {
     }
     let message = format!(
         "{} {} reads the relation, and is incompatible with its replacement: {}",
-        reader.kind.name(),
+        reader.kind().name(),
         reader.name,
         error.message()
     );

@@ -55,7 +55,7 @@ impl ObjectEffect {
     fn new(action: ObjectAction, relation: &Relation) -> Self {
         ObjectEffect {
             action,
-            kind: relation.kind,
+            kind: relation.kind(),
             is_domain: relation.as_domain().is_some(),
             qualified_name: relation.qualified_name(),
             name: relation.name.clone(),
@@ -166,7 +166,8 @@ struct PendingSwap {
 impl DdlRun<'_> {
     pub(super) async fn replace(&mut self, replace: &ReplaceRelations) -> Result<()> {
         let catalog = self.session.catalog();
-        if replace.relations.len() == 1 && self.relation(replace.relations[0])?.function.is_some() {
+        if replace.relations.len() == 1 && self.relation(replace.relations[0])?.function().is_some()
+        {
             background::check_unread(self.session, &replace.relations)?;
         }
         let inputs = replace
@@ -236,7 +237,7 @@ impl DdlRun<'_> {
                 ..ObjectEffect::new(ObjectAction::Replace, old)
             };
             let is_recovered = matches!(replace.successor, ReplacementDefinition::Same)
-                && old.subscription.is_none();
+                && old.subscription().is_none();
             let redefined =
                 if is_dependent { self.redefinition(&swap.catalogs, old) } else { None };
             if is_dependent && !is_recovered && !matches!(redefined, Some((_, true))) {
@@ -353,7 +354,7 @@ impl DdlRun<'_> {
         ));
         let fits = self
             .bind_successor(catalogs, old, Some(&definition))
-            .is_ok_and(|create| create.relation.kind == old.kind);
+            .is_ok_and(|create| create.relation.kind() == old.kind());
         fits.then_some((definition, new.is_named))
     }
 
@@ -379,13 +380,13 @@ impl DdlRun<'_> {
         let new = &mut create.relation;
         (new.schema_name, new.name, new.owner) =
             (old.schema_name.clone(), old.name.clone(), old.owner.clone());
-        new.subscription
-            .iter_mut()
-            .zip(&old.subscription)
+        new.subscription_mut()
+            .into_iter()
+            .zip(old.subscription())
             .for_each(|(new, old)| new.cursors = old.cursors.clone());
-        new.index
-            .iter_mut()
-            .zip(&old.index)
+        new.index_mut()
+            .into_iter()
+            .zip(old.index())
             .for_each(|(new, old)| new.details.constraint = old.details.constraint);
         catch_up::check_not_paused(
             &catalogs.after,
@@ -410,13 +411,13 @@ impl DdlRun<'_> {
             }
         };
         let is_paused =
-            |relation: &Relation| relation.spec.as_ref().is_some_and(eddyline_connect::is_paused);
+            |relation: &Relation| relation.spec().is_some_and(eddyline_connect::is_paused);
         if is_paused(old)
             && self.session.view.stored().relations.get(&id).is_some_and(|new| !is_paused(new))
         {
             let message = format!(
                 "{} \"{}\" resumes, because its new definition lacks paused = true",
-                old.kind.name(),
+                old.kind().name(),
                 old.name
             );
             self.notices.push(Notice::warning("01000", message));

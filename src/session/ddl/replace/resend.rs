@@ -36,8 +36,7 @@ fn key_digest(
     };
     let values = key.iter().map(value).collect::<Vec<_>>().join(", ");
     let columns = sink
-        .spec
-        .as_ref()?
+        .spec()?
         .columns
         .iter()
         .map(|column| quoted(&column.name))
@@ -45,8 +44,7 @@ fn key_digest(
         .join(", ");
     let hash =
         format!("translate(left(md5(concat({values})), 18), 'abcdef', '012345')::numeric(38, 0)");
-    let sql =
-        format!("SELECT count(*), sum({hash}) FROM ({}\n) keys({columns})", sink.query.as_ref()?);
+    let sql = format!("SELECT count(*), sum({hash}) FROM ({}\n) keys({columns})", sink.query()?);
     match BindEnvironment::for_relation(session, catalog.clone(), sink)
         .bind(&session.parse(&sql).ok()?.pop()?)
         .ok()?
@@ -66,7 +64,7 @@ fn key_digests(
     catalogs: &ReplacementCatalogs,
     sink: &Relation,
 ) -> Option<[SelectQuery; 2]> {
-    let spec = sink.spec.as_ref().filter(|_| !catalogs.before.faults.contains_key(&sink.id))?;
+    let spec = sink.spec().filter(|_| !catalogs.before.faults.contains_key(&sink.id))?;
     // A quarantined sink has missed deletes, so its target may have more keys than its query.
     let job = catalogs
         .before

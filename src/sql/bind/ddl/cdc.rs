@@ -57,7 +57,7 @@ pub(super) fn bind_source(
     spec: ConnectorSpec,
 ) -> Result<BoundStatement> {
     if !spec.is_cdc()
-        || relation.kind != RelationKind::Source
+        || relation.kind() != RelationKind::Source
         || !tree.columns.is_empty()
         || tree.watermark.is_some()
         || !tree.time_options.is_empty()
@@ -69,7 +69,7 @@ pub(super) fn bind_source(
             "Use CREATE SOURCE s WITH (...), then CREATE TABLE t (*) FROM s TABLE 'schema.table'.",
         ));
     }
-    relation.spec = Some(ConnectorSpec { columns: stream_columns(), ..spec });
+    relation.set_spec(Some(ConnectorSpec { columns: stream_columns(), ..spec }));
     let graph = stream::cdc::plan_source(&relation)?;
     Ok(created(relation, Some(graph), tree.if_not_exists, Vec::new()))
 }
@@ -120,9 +120,8 @@ pub(super) fn bind_star(
 ) -> Result<BoundStatement> {
     let (source, spec) = (source(binder, from)?, table_spec(tree, table)?);
     let is_specified = |spec: &ConnectorSpec| spec.options.contains_key(AUTO_SCHEMA_CHANGE);
-    let is_decided = spec.has_cdc_events()
-        || is_specified(&spec)
-        || source.spec.as_ref().is_some_and(is_specified);
+    let is_decided =
+        spec.has_cdc_events() || is_specified(&spec) || source.spec().is_some_and(is_specified);
     let options =
         Vec::from_iter((!is_decided).then(|| (AUTO_SCHEMA_CHANGE.to_owned(), "true".to_owned())));
     Ok(BoundStatement::Cdc(Box::new(CdcStatement::FindColumns {
@@ -145,8 +144,11 @@ pub(super) fn bind_table(
 
     relation.append_only = spec.has_cdc_events();
     allow_nulls(&mut relation);
-    relation.spec =
-        Some(ConnectorSpec { columns: read_columns(&relation), key: relation.key.clone(), ..spec });
+    relation.set_spec(Some(ConnectorSpec {
+        columns: read_columns(&relation),
+        key: relation.key.clone(),
+        ..spec
+    }));
     if relation.key.is_empty() {
         add_row_key(&mut relation);
     }
@@ -186,7 +188,7 @@ pub(super) fn check_rename(binder: &Binder<'_>, source: eddyline_types::ObjectId
         .catalog
         .relations
         .get(&source)
-        .and_then(|source| source.spec.as_ref())
+        .and_then(|source| source.spec())
         .is_some_and(|spec| spec.connector == MONGODB_CDC)
     {
         return Err(Error::unsupported(
@@ -206,10 +208,11 @@ pub(super) fn prepare_rewrite(table: &mut Relation, is_converted: bool) -> Resul
     }
     allow_nulls(table);
     let columns = read_columns(table);
-    if let Some(spec) = &mut table.spec {
+    let id = table.id;
+    if let Some(spec) = table.spec_mut() {
         spec.columns = columns;
         spec.options.extend([
-            (REWRITE_OF.to_owned(), table.id.to_string()),
+            (REWRITE_OF.to_owned(), id.to_string()),
             (REWRITE_CONVERTED.to_owned(), is_converted.to_string()),
         ]);
     }

@@ -24,7 +24,7 @@ pub(crate) fn bind_comment(
         (Some(_), _) => (name.clone(), None),
     };
     let relation = binder.relation(&relation)?;
-    if let Some(kind) = kind.filter(|kind| *kind != relation.kind) {
+    if let Some(kind) = kind.filter(|kind| *kind != relation.kind()) {
         return Err(Error::user(
             SqlState::WRONG_OBJECT_TYPE,
             format!("\"{}\" is not a {}", relation.name, kind.name()),

@@ -22,8 +22,8 @@ use sqlparser::ast::ObjectName;
 pub(super) fn check_enforceable(catalog: &Catalog, table: &Relation, what: &str) -> Result<()> {
     let has_sink =
         || catalog.dependents(table.id).any(|sink| sink.target_table() == Some(table.id));
-    let reason = match table.kind {
-        RelationKind::Table if table.spec.as_ref().is_some_and(|spec| !spec.is_pushed()) => {
+    let reason = match table.kind() {
+        RelationKind::Table if table.spec().is_some_and(|spec| !spec.is_pushed()) => {
             "a table with a connector"
         }
         RelationKind::Table if what != "CHECK" && table.time != Default::default() => {
@@ -53,7 +53,7 @@ pub(super) fn is_unique(
 /// Whether a table has a constraint of a name.
 pub(super) fn is_named(catalog: &Catalog, table: &Relation, name: &str, steps: &[DdlStep]) -> bool {
     let is_constraint = |index: &Relation| {
-        index.name == name && index.index.as_ref().is_some_and(|of| of.details.constraint.is_some())
+        index.name == name && index.index().is_some_and(|of| of.details.constraint.is_some())
     };
     table.rules.checks.iter().any(|check| check.name == name)
         || table.rules.foreign_keys.iter().any(|key| key.name == name)
@@ -196,7 +196,7 @@ fn foreign_key(
         && schema.is_none_or(|schema| binder.schema_named(&schema) == table.schema_name);
     let other = if is_itself { None } else { Some(binder.relation(&references.table)?) };
     let parent = other.as_deref().unwrap_or(table);
-    if parent.kind != RelationKind::Table {
+    if parent.kind() != RelationKind::Table {
         return Err(Error::user(
             SqlState::WRONG_OBJECT_TYPE,
             format!("referenced relation \"{name}\" is not a table"),
@@ -232,7 +232,7 @@ fn foreign_key(
         );
     }
     let is_indexed = index::indexes_after(catalog, parent, steps)
-        .flat_map(|r| &r.index)
+        .flat_map(|r| r.index())
         .any(|of| of.makes_unique(&parent_columns));
     if !is_indexed && !is_unique(catalog, parent, &parent_columns, |_| true) {
         return invalid(format!(

@@ -12,6 +12,7 @@ use crate::statement::{
 };
 use crate::stream;
 use arrow::datatypes::{DataType, Field};
+use eddyline_protocol::RelationBody;
 use eddyline_protocol::cdc::CDC_TABLE;
 use eddyline_protocol::constraint::OnDuplicate;
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
@@ -79,30 +80,12 @@ impl Binder<'_> {
         Ok(CreateTarget::Free(qualified))
     }
 
-    pub(super) fn new_relation(&self, place: QualifiedName, kind: RelationKind) -> Relation {
+    pub(crate) fn new_relation(&self, place: QualifiedName, body: RelationBody) -> Relation {
         Relation {
             id: NEW_RELATION,
-            schema_name: place.schema.unwrap_or_default(),
-            name: place.name,
-            kind,
-            columns: Vec::new(),
-            key: Vec::new(),
-            append_only: false,
-            spec: None,
-            definition: super::redaction::definition(kind, &self.text_with_options(None)),
-            query: None,
-            depends_on: Vec::new(),
-            table: None,
+            definition: super::redaction::definition(body.kind(), &self.text_with_options(None)),
             owner: self.context.user.to_string(),
-            created_ms: 0,
-            sequence: None,
-            function: None,
-            index: None,
-            subscription: None,
-            needs_migration: false,
-            inputs: Vec::new(),
-            time: Default::default(),
-            rules: Default::default(),
+            ..Relation::new(place.schema.unwrap_or_default(), place.name, body)
         }
     }
 
@@ -111,11 +94,11 @@ impl Binder<'_> {
     pub(crate) fn new_named(
         &self,
         name: &ObjectName,
-        kind: RelationKind,
+        body: impl FnOnce() -> Result<RelationBody>,
         if_not_exists: bool,
     ) -> Result<std::result::Result<Relation, BoundStatement>> {
         Ok(match self.place(name, if_not_exists)? {
-            CreateTarget::Free(place) => Ok(self.new_relation(place, kind)),
+            CreateTarget::Free(place) => Ok(self.new_relation(place, body()?)),
             CreateTarget::Taken(existing) => Err(taken(&existing)),
         })
     }
@@ -136,6 +119,8 @@ impl Binder<'_> {
         relation.inputs = catalog.inputs_of(relation).into_owned();
     }
 }
+
+const NEW_SINK: RelationBody = RelationBody::Sink { spec: None, query: None };
 
 pub(super) fn taken(existing: &Relation) -> BoundStatement {
     BoundStatement::CreateRelation(Box::new(CreateRelation {
@@ -197,7 +182,12 @@ pub(crate) fn bind_relation(binder: &Binder<'_>, tree: &CreateTree) -> Result<Bo
             });
         }
     }
-    let relation = binder.new_relation(place, tree.kind);
+    let body = match tree.kind {
+        RelationKind::Source => RelationBody::Source(None),
+        RelationKind::Sink => NEW_SINK,
+        _ => RelationBody::Table(None),
+    };
+    let relation = binder.new_relation(place, body);
     if tree.kind != RelationKind::Sink
         && tree.captured.is_none()
         && let Some(spec) =
@@ -237,20 +227,20 @@ fn bind_source(
     }
     relation.append_only = true;
     super::time::bind_time(binder, tree, &mut relation)?;
-    relation.spec = Some(spec(binder, tree, &relation)?.ok_or_else(|| {
+    relation.set_spec(Some(spec(binder, tree, &relation)?.ok_or_else(|| {
         Error::user(SqlState::INVALID_PARAMETER_VALUE, "a source needs a connector").with_hint(
             "Add WITH (connector = 'datagen' | 'nexmark' | 'file', ...), or use CREATE TABLE.",
         )
-    })?);
-    relation.append_only = !relation.spec.as_ref().is_some_and(ConnectorSpec::retracts);
-    if relation.spec.as_ref().is_some_and(ConnectorSpec::is_pushed) {
+    })?));
+    relation.append_only = !relation.spec().is_some_and(ConnectorSpec::retracts);
+    if relation.spec().is_some_and(ConnectorSpec::is_pushed) {
         return Err(Error::user(
             SqlState::WRONG_OBJECT_TYPE,
             "webhooks require a table, because a source does not store rows",
         )
         .with_hint("Use CREATE TABLE."));
     }
-    if relation.spec.as_ref().is_some_and(ConnectorSpec::acknowledges) {
+    if relation.spec().is_some_and(ConnectorSpec::acknowledges) {
         return Err(Error::user(
             SqlState::WRONG_OBJECT_TYPE,
             "acknowledged messages require a table, because they cannot be read again",
@@ -293,7 +283,7 @@ pub(super) fn keep_first_rows(table: &mut Relation) -> Result<()> {
             "ON CONFLICT DO UPDATE in an APPEND ONLY table",
         ),
         (
-            table.spec.as_ref().is_some_and(|spec| spec.format != "plain"),
+            table.spec().is_some_and(|spec| spec.format != "plain"),
             "a FORMAT that changes rows in an APPEND ONLY table",
         ),
         (table.time.retention_seconds.is_some(), "retention_seconds in a table with a PRIMARY KEY"),
@@ -317,9 +307,9 @@ pub(super) fn finish_table(
         return cdc::bind_table(binder, tree, from, relation);
     }
     super::time::bind_time(binder, tree, &mut relation)?;
-    relation.spec = spec(binder, tree, &relation)?;
+    relation.set_spec(spec(binder, tree, &relation)?);
     // A table whose source retracts whole rows is a multiset.
-    if relation.key.is_empty() && !relation.spec.as_ref().is_some_and(ConnectorSpec::retracts) {
+    if relation.key.is_empty() && !relation.spec().is_some_and(ConnectorSpec::retracts) {
         add_row_id(&mut relation);
     }
     relation.rules.on_duplicate = tree.on_duplicate;
@@ -365,19 +355,28 @@ pub(super) fn finish_table(
     Ok(DdlStatement::new("CREATE TABLE", steps).into())
 }
 
+fn view_body(tree: &CreateViewTree) -> RelationBody {
+    let query = tree.query_text.clone();
+    if tree.materialized {
+        RelationBody::MaterializedView(query)
+    } else {
+        RelationBody::View(query)
+    }
+}
+
 /// For EXPLAIN: the plan of the statement's query.
 pub(crate) fn stream_job(binder: &Binder<'_>) -> Result<Option<stream::StreamJob>> {
     match &binder.parsed.tree {
         StatementTree::CreateView(tree) if tree.materialized => {
             if let CreateTarget::Free(place) = binder.place(&tree.name, false)? {
-                let relation = binder.new_relation(place, RelationKind::MaterializedView);
+                let relation = binder.new_relation(place, view_body(tree));
                 let planned = view_planned(binder, tree)?;
                 return stream::plan_query(binder, planned, &relation).map(Some);
             }
         }
         StatementTree::Create(tree) if tree.kind == RelationKind::Sink => {
             if let CreateTarget::Free(place) = binder.place(&tree.name, false)? {
-                let mut relation = binder.new_relation(place, RelationKind::Sink);
+                let mut relation = binder.new_relation(place, NEW_SINK);
                 let planned = sink_planned(binder, tree, &mut relation)?;
                 return stream::plan_query(binder, planned, &relation).map(Some);
             }
@@ -461,7 +460,7 @@ pub(crate) fn bind_view(binder: &Binder<'_>, tree: &CreateViewTree) -> Result<Bo
     if tree.or_replace
         && let Ok(existing) = binder.relation(&tree.name)
     {
-        if !tree.materialized && existing.kind == kind {
+        if !tree.materialized && existing.kind() == kind {
             check_kept_columns(binder, tree, &existing)?;
         }
         return super::replace::bind_replace(binder, kind, &existing);
@@ -470,9 +469,9 @@ pub(crate) fn bind_view(binder: &Binder<'_>, tree: &CreateViewTree) -> Result<Bo
         CreateTarget::Taken(existing) => return Ok(taken(&existing)),
         CreateTarget::Free(place) => place,
     };
-    let mut relation = binder.new_relation(place, kind);
+    let mut relation = binder.new_relation(place, view_body(tree));
     let planned = view_planned(binder, tree)?;
-    relation.query = Some(tree.query_text.clone());
+
     if !tree.materialized {
         relation.columns = query_columns(&planned);
         set_dependencies(binder, tree, &mut relation);
@@ -510,7 +509,7 @@ fn set_dependencies(binder: &Binder<'_>, tree: &CreateViewTree, view: &mut Relat
     {
         let text =
             binder.text_with_options(Some((SEARCH_PATH, &stored_names::option_value(&written))));
-        view.definition = super::redaction::definition(view.kind, &text);
+        view.definition = super::redaction::definition(view.kind(), &text);
     }
 }
 

@@ -4,7 +4,8 @@ use super::create;
 use crate::bind::Binder;
 use crate::parse::CreateTree;
 use crate::statement::{BoundStatement, DdlStatement, DdlStep, TableLoad};
-use eddyline_protocol::{ColumnDef, RelationKind};
+use eddyline_protocol::ColumnDef;
+use eddyline_protocol::RelationBody;
 use eddyline_types::{Error, Result, SqlState};
 
 pub(crate) fn bind(binder: &Binder<'_>, tree: &CreateTree) -> Result<BoundStatement> {
@@ -21,7 +22,7 @@ pub(crate) fn bind(binder: &Binder<'_>, tree: &CreateTree) -> Result<BoundStatem
         ));
     }
     let mut relation =
-        match binder.new_named(&tree.name, RelationKind::Table, tree.if_not_exists)? {
+        match binder.new_named(&tree.name, || Ok(RelationBody::Table(None)), tree.if_not_exists)? {
             Ok(relation) => relation,
             Err(existing) => return Ok(existing),
         };

@@ -32,7 +32,7 @@ pub fn with_current_names(
     catalog: &Catalog,
     database: &str,
 ) -> Option<Relation> {
-    let text = relation.query.as_deref()?;
+    let text = relation.query()?;
     let path = stored_names::search_path(
         &relation.schema_name,
         ViewOptions::of(relation).search_path.as_deref(),
@@ -45,19 +45,17 @@ pub fn with_current_names(
         text,
     };
     let is_current = |input: &BoundInput| {
-        let found = catalog.relations.get(&input.id).filter(|found| found.function.is_none());
+        let found = catalog.relations.get(&input.id).filter(|found| found.function().is_none());
         found.is_none_or(|found| BoundInput::of(found, None) == *input && printer.is_on_path(found))
     };
     if printer.inputs.0.iter().all(is_current) {
         return None;
     }
     let query = on_big_stack(|| printer.query())?;
-    Some(Relation {
-        definition: printer.definition(relation, &query)?,
-        query: Some(query),
-        inputs: Vec::new(),
-        ..relation.clone()
-    })
+    let definition = printer.definition(relation, &query)?;
+    let mut printed = Relation { definition, inputs: Vec::new(), ..relation.clone() };
+    printed.set_query(Some(query));
+    Some(printed)
 }
 
 /// Whether a query, on the default search path, has the plan of a relation's own.
@@ -80,8 +78,7 @@ pub(super) fn has_plan_of(
         Some((plan, Vec::from_iter(mentions.into_iter().map(|(_, id)| id))))
     };
     let own = relation
-        .query
-        .as_ref()
+        .query()
         .and_then(|text| plan(text, &relation.schema_name, DependencyNames::of(relation, catalog)));
     own.is_some()
         && own
@@ -415,7 +412,7 @@ impl DefinitionPrinter<'_> {
             edited(self.text, edits)
         };
         let is_function = |input: &&BoundInput| {
-            self.catalog.relations.get(&input.id).is_some_and(|found| found.function.is_some())
+            self.catalog.relations.get(&input.id).is_some_and(|found| found.function().is_some())
         };
         let functions =
             DependencyNames(self.inputs.0.iter().filter(is_function).cloned().collect());
@@ -449,7 +446,7 @@ impl DefinitionPrinter<'_> {
                     && (first == last || input.schema == text(first))
             })?;
             let now = self.catalog.relations.get(&input.id).filter(|now| {
-                now.kind == eddyline_protocol::RelationKind::Type
+                now.kind() == eddyline_protocol::RelationKind::Type
                     && (now.schema_name != input.schema || now.name != input.name)
             })?;
             Some((tokens[first].1.start..tokens[last].1.end, now.qualified_name()))
@@ -584,7 +581,7 @@ impl DefinitionPrinter<'_> {
             };
         }
         if let Some(((name, listed), (table, columns))) =
-            sink.into.as_ref().zip(relation.spec.as_ref()?.target_table())
+            sink.into.as_ref().zip(relation.spec()?.target_table())
         {
             let table = self.catalog.relations.get(&table)?;
             let end = bytes_of(&parsed.positions, &idents(name)).end;

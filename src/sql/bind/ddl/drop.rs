@@ -27,7 +27,7 @@ pub(crate) fn bind_drop(
         let qualified = binder.qualified(name)?;
         let at = |e: Error| e.with_position(binder.parsed.positions.of_location(name.span().start));
         match binder.find(&qualified).or_else(|| binder.find_backfilling(&qualified)) {
-            Some(relation) if relation.kind == kind => named.push(relation.clone()),
+            Some(relation) if relation.kind() == kind => named.push(relation.clone()),
             Some(relation) => {
                 return Err(at(Error::user(
                     SqlState::WRONG_OBJECT_TYPE,
@@ -35,8 +35,8 @@ pub(crate) fn bind_drop(
                 )
                 .with_hint(format!(
                     "Use DROP {} to remove a {}.",
-                    relation.kind.name().to_uppercase(),
-                    relation.kind.name()
+                    relation.kind().name().to_uppercase(),
+                    relation.kind().name()
                 ))));
             }
             None if if_exists => notices.push(format!(
@@ -59,11 +59,11 @@ pub(crate) fn bind_drop(
             }
         }
     }
-    for sequence in named.iter().filter(|r| r.sequence.is_some()) {
+    for sequence in named.iter().filter(|r| r.sequence().is_some()) {
         super::sequences::check_unused(binder.context.catalog, sequence)?;
     }
     for index in &named {
-        let of = index.index.as_ref().filter(|of| of.details.constraint.is_some());
+        let of = index.index().filter(|of| of.details.constraint.is_some());
         if let Some(table) = of.and_then(|of| binder.context.catalog.relations.get(&of.table)) {
             let (name, table) = (&index.name, &table.name);
             let message = format!(
@@ -98,7 +98,7 @@ fn is_joined(binder: &Binder<'_>, index: &Relation) -> bool {
     let heads = jobs.flat_map(|job| &job.graph.fragments).map(|fragment| &fragment.head);
     let readers: Vec<&FragmentHead> =
         heads.filter(|head| head.upstream_table() == index.table).collect();
-    index.index.is_some()
+    index.index().is_some()
         && !index.is_retired()
         && !readers.is_empty()
         && !readers.iter().any(|head| matches!(head, FragmentHead::TemporalJoin(_)))
@@ -134,11 +134,11 @@ fn dropping(
     let roots: BTreeSet<ObjectId> = named.iter().map(|r| r.id).collect();
     let order = dependents_first(binder, named);
     let extra: Vec<&Arc<Relation>> =
-        order.iter().filter(|r| !roots.contains(&r.id) && r.index.is_none()).collect();
+        order.iter().filter(|r| !roots.contains(&r.id) && r.index().is_none()).collect();
     if !extra.is_empty() && !cascade {
         let first = &named[0];
         let what = if named.len() == 1 {
-            format!("{} {}", first.kind.name(), first.name)
+            format!("{} {}", first.kind().name(), first.name)
         } else {
             "desired object(s)".to_string()
         };
@@ -151,7 +151,7 @@ fn dropping(
     }
     match extra.as_slice() {
         [] => {}
-        [one] => notices.push(format!("drop cascades to {} {}", one.kind.name(), one.name)),
+        [one] => notices.push(format!("drop cascades to {} {}", one.kind().name(), one.name)),
         many => notices.push(format!("drop cascades to {} other objects", many.len())),
     }
     Ok(DdlStatement {
@@ -178,15 +178,14 @@ pub(super) fn drop_steps(
         let parent = catalog.relations.get(&key.parent).filter(|_| !is_dropped(child.id))?;
         let index = || {
             order.iter().find(|r| {
-                r.index
-                    .as_ref()
+                r.index()
                     .is_some_and(|of| of.table == parent.id && of.makes_unique(&key.parent_columns))
             })
         };
         let needed = if is_dropped(parent.id) { parent } else { index()? };
         let is_kept = !is_dropped(parent.id)
             && constraints::is_unique(catalog, parent, &key.parent_columns, is_dropped);
-        (!is_kept).then(|| format!("{} {}", needed.kind.name(), needed.name))
+        (!is_kept).then(|| format!("{} {}", needed.kind().name(), needed.name))
     };
     let mut steps = constraints::without_foreign_keys(binder, cascade, lost)?;
     let read = order
@@ -232,14 +231,14 @@ pub(super) fn dependents_first(binder: &Binder<'_>, roots: &[Arc<Relation>]) -> 
 /// `materialized view v depends on table t`, one line each.
 fn listing(order: &[Arc<Relation>], roots: &BTreeSet<ObjectId>) -> String {
     let mut lines = Vec::new();
-    for relation in order.iter().rev().filter(|r| !roots.contains(&r.id) && r.index.is_none()) {
+    for relation in order.iter().rev().filter(|r| !roots.contains(&r.id) && r.index().is_none()) {
         for on in &relation.depends_on {
             if let Some(on) = order.iter().find(|r| r.id == *on) {
                 lines.push(format!(
                     "{} {} depends on {} {}",
-                    relation.kind.name(),
+                    relation.kind().name(),
                     relation.name,
-                    on.kind.name(),
+                    on.kind().name(),
                     on.name
                 ));
             }

@@ -3,6 +3,7 @@
 use super::references;
 use crate::bind::{Binder, dml, stored_names};
 use crate::statement::{BindContext, DdlStatement, DdlStep};
+use eddyline_protocol::RelationBody;
 use eddyline_protocol::StoredExpr;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::constraint::CheckConstraint;
@@ -24,17 +25,18 @@ pub(super) fn follow_replacement(
 ) -> Result<DdlStatement> {
     let before = binder.context.catalog;
     let is_procedural = |function: &FunctionDef| function.procedural.is_some();
-    let function = |id: &ObjectId| before.relations.get(id)?.function.as_ref();
+    let function = |id: &ObjectId| before.relations.get(id)?.function();
     let mut after = before.clone();
-    after
-        .relations
-        .insert(old.id, Arc::new(Relation { function: Some(new.clone()), ..old.clone() }));
+    after.relations.insert(
+        old.id,
+        Arc::new(Relation { body: RelationBody::Function(new.clone()), ..old.clone() }),
+    );
     let dependents = before.with_dependents([old.id]);
     let domains = Vec::from_iter(
         dependents
             .iter()
             .filter_map(|id| before.relations.get(id))
-            .filter(|of| of.kind == RelationKind::Type),
+            .filter(|of| of.kind() == RelationKind::Type),
     );
     let mut callers = FunctionCallers {
         binder,

@@ -8,6 +8,7 @@ use crate::parse::{StatementTree, fold, parse};
 use crate::statement::{BoundStatement, CreateRelation, DdlStep};
 use eddyline_expr::assignment::is_assignable;
 use eddyline_expr::{pg_types, registry};
+use eddyline_protocol::RelationBody;
 use eddyline_protocol::catalog::DEFAULT_SCHEMA;
 use eddyline_protocol::function::{ArgumentDef, FunctionDef, FunctionReturns};
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
@@ -60,7 +61,7 @@ pub(super) fn create(
         .relation(&place)
         .or_else(|_| binder.relation(&name_with(&Vec::from_iter(earlier))))
         .ok()
-        .filter(|r| r.function.is_some());
+        .filter(|r| r.function().is_some());
     let schema = binder.qualified(name)?.schema;
     let schema = schema.as_deref().unwrap_or(DEFAULT_SCHEMA);
     let planned = checked(binder, &binder.resolvable(&function, schema))?;
@@ -69,7 +70,8 @@ pub(super) fn create(
     {
         return replace(binder, name, existing, function, &planned);
     }
-    let mut relation = match binder.new_named(&place, RelationKind::Function, if_not_exists) {
+    let body = || Ok(RelationBody::Function(function.clone()));
+    let mut relation = match binder.new_named(&place, body, if_not_exists) {
         Ok(Ok(relation)) => relation,
         Ok(Err(bound)) => return Ok(bound),
         Err(e) if e.sqlstate() == SqlState::DUPLICATE_TABLE => {
@@ -88,7 +90,7 @@ pub(super) fn create(
     let mut callers =
         super::function_callers::follow_replacement(binder, &relation, &function, &planned)?;
     relation.depends_on = planned;
-    relation.function = Some(function);
+
     let create = CreateRelation {
         relation,
         graph: None,
@@ -114,7 +116,7 @@ fn replace(
 ) -> Result<BoundStatement> {
     let is_aggregate =
         |of: &FunctionDef| of.procedural.as_ref().is_some_and(|definition| definition.is_aggregate);
-    if existing.function.as_ref().is_some_and(is_aggregate) != is_aggregate(&function) {
+    if existing.function().is_some_and(is_aggregate) != is_aggregate(&function) {
         return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, "cannot change routine kind")
             .with_hint("Drop it first."));
     }
@@ -153,8 +155,7 @@ fn check_overload(binder: &Binder<'_>, relation: &Relation, function: &FunctionD
         |f: &FunctionDef| (0..=f.arguments.len()).filter(|n| f.takes(*n)).collect::<Vec<_>>();
     let is_like = |r: &&Arc<Relation>| {
         let other = r
-            .function
-            .as_ref()
+            .function()
             .filter(|f| f.name == function.name && r.schema_name == relation.schema_name);
         other.is_some_and(|f| counts(f).iter().any(|n| function.takes(*n)))
     };
@@ -325,7 +326,7 @@ fn checked(binder: &Binder<'_>, function: &FunctionDef) -> Result<Vec<eddyline_t
         }
     }
     let is_index = |id: &eddyline_types::ObjectId| {
-        binder.context.catalog.relations.get(id).is_some_and(|r| r.index.is_some())
+        binder.context.catalog.relations.get(id).is_some_and(|r| r.index().is_some())
     };
     let reads = inner.reads.borrow().iter().copied().filter(|id| !is_index(id)).collect();
     Ok(reads)
@@ -418,7 +419,7 @@ impl Binder<'_> {
         let all = &self.context.catalog.relations;
         let named = move || {
             all.values()
-                .filter_map(|r| Some((r, r.function.as_ref()?)))
+                .filter_map(|r| Some((r, r.function()?)))
                 .filter(move |(_, f)| f.name == name)
         };
         schemas.into_iter().flat_map(move |s| named().filter(move |(r, _)| r.schema_name == s))

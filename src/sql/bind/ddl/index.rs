@@ -8,6 +8,7 @@ use crate::bind::{Binder, dml};
 use crate::parse::{IndexKeyTree, IndexTree};
 use crate::statement::{BoundStatement, CreateRelation, DdlStatement, DdlStep};
 use crate::stream;
+use eddyline_protocol::RelationBody;
 use eddyline_protocol::catalog::IndexDef;
 use eddyline_protocol::constraint::{IndexDetails, IndexKey, IndexMethod, KeyPart};
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
@@ -20,9 +21,9 @@ pub(crate) fn bind_index(binder: &Binder<'_>, tree: &IndexTree) -> Result<BoundS
     let table = binder.relation(&tree.table)?;
     let at_table =
         |e: Error| e.with_position(binder.positions().of_location(tree.table.span().start));
-    if !matches!(table.kind, RelationKind::Table | RelationKind::MaterializedView) {
+    if !matches!(table.kind(), RelationKind::Table | RelationKind::MaterializedView) {
         let message = format!("cannot create index on relation \"{}\"", table.name);
-        let detail = format!("This operation is not supported for {}s.", table.kind.name());
+        let detail = format!("This operation is not supported for {}s.", table.kind().name());
         return Err(at_table(
             Error::user(SqlState::WRONG_OBJECT_TYPE, message).with_detail(detail),
         ));
@@ -129,8 +130,7 @@ pub(super) fn declared(
              period",
         ));
     }
-    let is_own =
-        |relation: &Relation| relation.index.as_ref().is_some_and(|of| of.table == table.id);
+    let is_own = |relation: &Relation| relation.index().is_some_and(|of| of.table == table.id);
     let is_taken = |name: &str| {
         catalog.find_any(&table.schema_name, name).is_some_and(|other| !is_own(other))
             || indexes_after(catalog, table, steps).any(|index| index.name == name)
@@ -165,13 +165,9 @@ pub(super) fn declared(
     // An index is in its table's schema.
     let index = binder.new_relation(
         QualifiedName { schema: Some(table.schema_name.clone()), name },
-        RelationKind::Index,
+        RelationBody::Index(IndexDef { table: table.id, columns, details }),
     );
-    Ok(Relation {
-        index: Some(IndexDef { table: table.id, columns, details }),
-        depends_on: vec![table.id],
-        ..index
-    })
+    Ok(Relation { depends_on: vec![table.id], ..index })
 }
 
 fn key_name(value: &ast::Expr) -> String {
@@ -226,7 +222,7 @@ pub(super) fn mirrored(columns: &[ColumnDef]) -> Vec<ColumnDef> {
 pub fn plan_index(index: &Relation, table: &Arc<Relation>) -> Result<CreateRelation> {
     let mut of = IndexDef {
         table: table.id,
-        ..index.index.clone().ok_or_else(|| Error::internal("an index was expected"))?
+        ..index.index().cloned().ok_or_else(|| Error::internal("an index was expected"))?
     };
     // ALTER TABLE may have given a key a type without terms.
     if of.details.method == IndexMethod::Gin && !index_methods::is_inverted(table, &of.keys()) {
@@ -241,7 +237,7 @@ pub fn plan_index(index: &Relation, table: &Arc<Relation>) -> Result<CreateRelat
         table: Some(stream::MAIN_TABLE),
         depends_on: vec![table.id],
         definition: of.definition(&index.name, table),
-        index: Some(of),
+        body: RelationBody::Index(of),
         ..index.clone()
     };
     Ok(CreateRelation::new(relation, Some(job.graph)))

@@ -207,7 +207,7 @@ pub(super) fn bind(
 pub(super) fn notice(tree: &IndexTree, index: &Relation) -> Option<String> {
     match tree.method.as_ref()?.0.as_str() {
         "hnsw" => None,
-        _ if index.index.as_ref()?.details.method == IndexMethod::Gin => None,
+        _ if index.index()?.details.method == IndexMethod::Gin => None,
         "ivfflat" => Some(
             "an ivfflat index is built as hnsw; \"lists\" and ivfflat.probes have no effect".into(),
         ),

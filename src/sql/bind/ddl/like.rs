@@ -65,7 +65,7 @@ pub(crate) fn bind(binder: &Binder<'_>, declared: &CreateTree) -> Result<BoundSt
     for like in declared.likes.iter().rev() {
         let other = binder.relation(&like.table)?;
         if !matches!(
-            other.kind,
+            other.kind(),
             RelationKind::Table
                 | RelationKind::View
                 | RelationKind::MaterializedView
@@ -154,7 +154,7 @@ fn copy_definition(
         Ok(ColumnTree {
             name: named(column),
             data_type: type_of(binder, column)?,
-            not_null: other.kind == RelationKind::Table && column.is_required(),
+            not_null: other.kind() == RelationKind::Table && column.is_required(),
             default: expr(&column.default, has("defaults") && column.identity.is_none())?,
             generated: expr(&column.generated, has("generated"))?,
             numbered: column.identity.filter(|_| has("identity")).map(|identity| SequenceColumn {

@@ -108,7 +108,7 @@ fn create_connection(
 
 fn refresh(binder: &Binder<'_>, name: &ObjectName) -> Result<BoundStatement> {
     match binder.relation(name)?.as_ref() {
-        view if view.kind == RelationKind::MaterializedView => {
+        view if view.kind() == RelationKind::MaterializedView => {
             Ok(BoundStatement::Nothing { tag: "REFRESH MATERIALIZED VIEW" })
         }
         other => Err(Error::user(
@@ -141,7 +141,7 @@ fn set_backfill_rate_limit(
         .cloned()
         .map_or_else(|| binder.relation(name), Ok)?;
     let limit = CatalogChange::SetBackfillRateLimit { relation: relation.id, rows_per_second };
-    change(limit, alter_tag(relation.kind), false)
+    change(limit, alter_tag(relation.kind()), false)
 }
 
 fn set_parallelism(
@@ -169,7 +169,7 @@ fn set_parallelism(
     if !binder.context.catalog.jobs.contains_key(&relation.id.into()) {
         return Err(Error::user(
             SqlState::WRONG_OBJECT_TYPE,
-            format!("{} \"{}\" has no shards", relation.kind.name(), relation.name),
+            format!("{} \"{}\" has no shards", relation.kind().name(), relation.name),
         ));
     }
     let change = CatalogChange::SetParallelism { relation: relation.id, shards };
@@ -178,13 +178,13 @@ fn set_parallelism(
 
 /// The connector of a relation, which must be of the given kind.
 fn connector_of(relation: &Relation, kind: RelationKind) -> Result<&ConnectorSpec> {
-    if relation.kind != kind {
+    if relation.kind() != kind {
         return Err(Error::user(
             SqlState::WRONG_OBJECT_TYPE,
             format!("\"{}\" is not a {}", relation.name, kind.name()),
         ));
     }
-    relation.spec.as_ref().ok_or_else(|| {
+    relation.spec().ok_or_else(|| {
         Error::user(
             SqlState::WRONG_OBJECT_TYPE,
             format!("{} \"{}\" has no connector", kind.name(), relation.name),
@@ -226,13 +226,13 @@ fn replay(
     condition: Option<&str>,
 ) -> Result<BoundStatement> {
     let (from, into) = (binder.relation(from)?, binder.relation(into)?);
-    let Some(spec) = &from.spec else {
+    let Some(spec) = from.spec() else {
         return Err(Error::user(
             SqlState::WRONG_OBJECT_TYPE,
             format!("\"{}\" has no connector", from.name),
         ));
     };
-    if into.kind != RelationKind::Table {
+    if into.kind() != RelationKind::Table {
         return Err(Error::user(
             SqlState::WRONG_OBJECT_TYPE,
             format!("\"{}\" is not a table", into.name),

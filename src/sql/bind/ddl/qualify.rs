@@ -114,8 +114,8 @@ fn qualified_as_written(
     };
     let named = |name: &str, kind: Option<RelationKind>| {
         let is_it = |found: &Relation| {
-            found.function.as_ref().map_or(&found.name, |function| &function.name) == name
-                && kind.is_none_or(|kind| kind == found.kind)
+            found.function().map_or(&found.name, |function| &function.name) == name
+                && kind.is_none_or(|kind| kind == found.kind())
         };
         let in_schema = |schema: &str| {
             catalog.relations.values().find(|found| found.schema_name == schema && is_it(found))

@@ -539,36 +539,36 @@ pub fn redacted_definition(relation: &Relation) -> String {
 pub fn redacted_catalog(catalog: &Catalog) -> Catalog {
     let mut shown = catalog.clone();
     let may_have_credentials = |relation: &Relation| {
-        relation.spec.is_some()
-            || relation.function.is_some()
+        relation.spec().is_some()
+            || relation.function().is_some()
             || mentions_models(&relation.definition)
     };
     shown.relations.update_where(may_have_credentials, |relation| {
         relation.definition = redacted_definition(relation);
-        let of_function = relation.function.iter_mut().flat_map(|function| {
+        let redact = |text: &mut String| {
+            if mentions_models(text) {
+                *text = redacted_with(text, false).into_owned();
+            }
+        };
+        relation.query_mut().into_iter().for_each(redact);
+        if let Some(function) = relation.function_mut() {
             function
                 .arguments
                 .iter_mut()
-                .filter_map(|argument| argument.default.as_mut())
-                .chain([&mut function.body])
-        });
-        let of_columns = relation
-            .columns
-            .iter_mut()
-            .flat_map(|column| column.default.iter_mut().chain(&mut column.generated))
-            .map(|expr| &mut expr.text);
-        for text in relation
-            .query
-            .iter_mut()
-            .chain(of_function)
-            .chain(of_columns)
-            .filter(|text| mentions_models(text))
-        {
-            *text = redacted_with(text, false).into_owned();
+                .flat_map(|argument| &mut argument.default)
+                .for_each(redact);
+            redact(&mut function.body);
+        }
+        for column in &mut relation.columns {
+            column
+                .default
+                .iter_mut()
+                .chain(&mut column.generated)
+                .for_each(|expr| redact(&mut expr.text));
         }
         let given = relation
-            .spec
-            .iter_mut()
+            .spec_mut()
+            .into_iter()
             .flat_map(|spec| spec.options.iter_mut().chain(&mut spec.encode_options));
         given.for_each(|(name, value)| *value = options::redacted(name, value).into_owned());
     });

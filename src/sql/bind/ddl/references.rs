@@ -163,7 +163,7 @@ fn target<'c>(reference: &Reference, catalog: &'c Catalog) -> Option<&'c Arc<Rel
         ReferenceKind::Relation => catalog.find(schema, name),
         ReferenceKind::Type => catalog.find(schema, name).filter(|of| !of.columns.is_empty()),
         ReferenceKind::Function(count) => catalog.relations.values().find(|of| {
-            let function = of.function.as_ref().filter(|_| of.schema_name == *schema);
+            let function = of.function().filter(|_| of.schema_name == *schema);
             function.is_some_and(|function| function.name == *name && function.takes(*count))
         }),
     }
@@ -201,7 +201,7 @@ impl Mention {
 }
 
 fn name_of(object: &Relation) -> &str {
-    object.function.as_ref().map_or(&object.name, |function| &function.name)
+    object.function().map_or(&object.name, |function| &function.name)
 }
 
 /// The names in an expression of a relation in `schema`, with their objects.
@@ -335,7 +335,7 @@ pub(super) fn users<'c>(
 }
 
 fn described(site: ExprSite<'_>, of: &Relation) -> String {
-    let relation = format!("{} {}", of.kind.name(), of.name);
+    let relation = format!("{} {}", of.kind().name(), of.name);
     match site {
         ExprSite::Default(at) => {
             format!("default value for column {} of {relation}", of.columns[at].name)
@@ -352,7 +352,7 @@ pub(super) fn left_dangling(catalog: &Catalog, dropped: &[Arc<Relation>]) -> Vec
     let warning = |(user, object): (String, &Relation)| {
         format!(
             "{user} depends on dropped {} {}: writes or a restore of its dump will fail until that exists again",
-            object.kind.name(),
+            object.kind().name(),
             object.name
         )
     };

@@ -44,14 +44,13 @@ pub(super) fn bind_set_schema(
     };
     binder.check_relation_owner(named.id)?;
     [&named.schema_name, schema].into_iter().try_for_each(|schema| check_schema(binder, schema))?;
-    let table_of = |relation: &Relation| {
-        relation.index.as_ref().map(|index| index.table).or(relation.owning_table())
-    };
+    let table_of =
+        |relation: &Relation| relation.index().map(|index| index.table).or(relation.owning_table());
     refuse(&[(
         table_of(&named).is_some(),
         "moving an index or an owned sequence without its table",
     )])?;
-    let tag = alter_tag(named.kind);
+    let tag = alter_tag(named.kind());
     if named.schema_name == schema {
         return Ok(BoundStatement::Nothing { tag });
     }
@@ -155,19 +154,19 @@ impl Relocation<'_> {
             [&moved.schema_name, self.new].map(|schema| stored_names::search_path(schema, None));
         let is_ambiguous = ViewOptions::of(moved).search_path.is_none()
             && DependencyNames::of(moved, self.before).differ(&old_path, &new_path);
-        let is_broken = |user: &&Arc<Relation>| match &user.function {
+        let is_broken = |user: &&Arc<Relation>| match user.function() {
             Some(function) => !functions::still_binds(&binder.in_catalog(&self.after), function),
             None if user.id == moved.id => is_ambiguous,
-            None => moved.kind == RelationKind::Function && user.query.is_some(),
+            None => moved.kind() == RelationKind::Function && user.query().is_some(),
         };
         let Some(user) = self.before.dependents(moved.id).chain([moved]).find(is_broken) else {
             return Ok(());
         };
         let message = format!(
             "cannot move {} {}: the definition of {} {} relies on its schema",
-            moved.kind.name(),
+            moved.kind().name(),
             moved.name,
-            user.kind.name(),
+            user.kind().name(),
             user.name
         );
         Err(Error::user(SqlState::DEPENDENT_OBJECTS, message)
@@ -224,10 +223,8 @@ impl Relocation<'_> {
     fn rewritten(&self, was: &Relation, mut now: Relation) -> Result<Relation> {
         now.columns.iter_mut().for_each(|column| self.rewrite_column(column, was));
         now.expressions_mut().into_iter().for_each(|expr| self.rewrite(expr, was));
-        if let Some((index, table)) = now
-            .index
-            .as_ref()
-            .and_then(|index| Some((index, self.after.relations.get(&index.table)?)))
+        if let Some((index, table)) =
+            now.index().and_then(|index| Some((index, self.after.relations.get(&index.table)?)))
         {
             if now != *was {
                 now.definition = index.definition(&now.name, table);

@@ -31,7 +31,7 @@ pub(crate) fn bind_rename(
         );
         return super::alter::bind_alter(
             binder,
-            &AlterTree { kind: table.kind, name, if_exists, actions },
+            &AlterTree { kind: table.kind(), name, if_exists, actions },
         );
     }
     let relation = match binder.relation(name) {
@@ -43,7 +43,7 @@ pub(crate) fn bind_rename(
     };
     let mut catalog = binder.context.catalog.clone();
     let mut steps = renaming(&mut catalog, relation.id, new)?;
-    if relation.kind == eddyline_protocol::RelationKind::Type {
+    if relation.kind() == eddyline_protocol::RelationKind::Type {
         steps.push(DdlStep::Change(super::relocate::following_rename(binder, &relation, catalog)?));
         return Ok(DdlStatement::new("ALTER TYPE", steps).into());
     }
@@ -53,8 +53,8 @@ pub(crate) fn bind_rename(
     Ok(DdlStatement::new(
         format!(
             "ALTER {}",
-            if relation.index.is_some() || relation.sequence.is_some() {
-                relation.kind.name().to_uppercase()
+            if relation.index().is_some() || relation.sequence().is_some() {
+                relation.kind().name().to_uppercase()
             } else {
                 "TABLE".into()
             }
@@ -94,9 +94,9 @@ pub(crate) fn bind_swap(
 ) -> Result<BoundStatement> {
     let (first, second) = (binder.relation(name)?, binder.relation(other)?);
     if first.id == second.id
-        || first.kind != second.kind
+        || first.kind() != second.kind()
         || first.schema_name != second.schema_name
-        || first.sequence.is_some()
+        || first.sequence().is_some()
     {
         return Err(Error::user(
             SqlState::WRONG_OBJECT_TYPE,
@@ -111,7 +111,7 @@ pub(crate) fn bind_swap(
     ] {
         steps.extend(renaming(&mut catalog, id, new)?);
     }
-    Ok(DdlStatement::new(format!("ALTER {}", first.kind.name().to_uppercase()), steps).into())
+    Ok(DdlStatement::new(format!("ALTER {}", first.kind().name().to_uppercase()), steps).into())
 }
 
 /// The steps that rename a relation. They are applied to `catalog`.
@@ -127,21 +127,20 @@ pub(super) fn renaming(catalog: &mut Catalog, id: ObjectId, new: &str) -> Result
             format!("relation \"{new}\" already exists"),
         ));
     }
-    let indexed = relation
-        .index
-        .as_ref()
-        .and_then(|of| Some(of.definition(new, catalog.relations.get(&of.table)?)));
+    let indexed =
+        relation.index().and_then(|of| Some(of.definition(new, catalog.relations.get(&of.table)?)));
     let own = indexed.map_or_else(|| with_own_name(&relation.definition, new), Ok)?;
     let readers = catalog
         .dependents(id)
         .filter(|reader| reader.inputs.is_empty())
         .map(|reader| reading(reader, &relation, new));
-    let texts = std::iter::once(Ok((id, relation.query.clone(), own)))
+    let texts = std::iter::once(Ok((id, relation.query().map(str::to_owned), own)))
         .chain(readers)
         .collect::<Result<Vec<_>>>()?;
     for (of, query, definition) in &texts {
         if let Some(known) = catalog.relations.get_mut(of).map(Arc::make_mut) {
-            (known.query, known.definition) = (query.clone(), definition.clone());
+            known.set_query(query.clone());
+            known.definition.clone_from(definition);
             if *of == id {
                 new.clone_into(&mut known.name);
             }
@@ -196,17 +195,17 @@ fn reading(
     old: &Relation,
     new: &str,
 ) -> Result<(ObjectId, Option<String>, String)> {
-    if reader.function.is_some() {
+    if reader.function().is_some() {
         let message = format!(
             "cannot rename {} {}: function {} names it",
-            old.kind.name(),
+            old.kind().name(),
             old.name,
             reader.name
         );
         return Err(Error::user(SqlState::DEPENDENT_OBJECTS, message)
             .with_hint("Drop the function, and create it with the new name."));
     }
-    if let Some(of) = &reader.index {
+    if let Some(of) = reader.index() {
         let table = Relation { name: new.to_owned(), ..old.clone() };
         return Ok((reader.id, None, of.definition(&reader.name, &table)));
     }
@@ -226,10 +225,10 @@ fn reading(
         (_, Some((source, _))) => Some(source),
         _ => tree.from.as_ref(),
     }));
-    let Some(query) = reader.query.as_ref().filter(|_| !is_target) else {
+    let Some(query) = reader.query().filter(|_| !is_target) else {
         return Ok((
             reader.id,
-            reader.query.clone(),
+            reader.query().map(str::to_owned),
             definition.unwrap_or_else(|| reader.definition.clone()),
         ));
     };
@@ -242,15 +241,14 @@ fn reading(
     if walk(tree, &mut found).is_break() {
         let message = format!(
             "cannot rename {} {}: the query of {} has a WITH of the same name",
-            old.kind.name(),
+            old.kind().name(),
             old.name,
             reader.name
         );
         return Err(Error::unsupported(message).with_hint("Create it again under the new name."));
     }
     let again = replaced(query, &statement.positions, found.places, new);
-    let definition =
-        definition.unwrap_or_else(|| reader.definition.replacen(query.as_str(), &again, 1));
+    let definition = definition.unwrap_or_else(|| reader.definition.replacen(query, &again, 1));
     Ok((reader.id, Some(again), definition))
 }
 

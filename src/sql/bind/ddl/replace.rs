@@ -12,7 +12,7 @@ pub(crate) fn bind_replace(
     kind: RelationKind,
     existing: &Relation,
 ) -> Result<BoundStatement> {
-    if existing.kind != kind {
+    if existing.kind() != kind {
         return Err(Error::user(
             SqlState::WRONG_OBJECT_TYPE,
             format!("\"{}\" is not a {}", existing.name, kind.name()),

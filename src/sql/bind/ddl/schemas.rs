@@ -110,7 +110,7 @@ pub(crate) fn bind_drop(
         )
         .with_detail(format!(
             "{} {name}.{} depends on schema {name}",
-            first.kind.name(),
+            first.kind().name(),
             first.name
         ))
         .with_hint("Use DROP ... CASCADE to drop the dependent objects too."));

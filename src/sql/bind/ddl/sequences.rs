@@ -6,11 +6,12 @@ use crate::bind::{Binder, dml, types};
 use crate::parse::{CreateTree, SequenceColumn, SequenceOptions};
 use crate::statement::{BoundStatement, CreateRelation, DdlStatement};
 use arrow::datatypes::DataType;
+use eddyline_protocol::RelationBody;
 use eddyline_protocol::catalog::{CatalogChange, DEFAULT_SCHEMA, IdentityGeneration};
 use eddyline_protocol::sequence::Sequence;
 use eddyline_protocol::stored_expr::{Reference, ReferenceKind};
 use eddyline_protocol::{Catalog, StoredExpr};
-use eddyline_protocol::{ColumnDef, Relation, RelationKind};
+use eddyline_protocol::{ColumnDef, Relation};
 use eddyline_types::{Error, ObjectId, Result, SqlState, sql_types};
 use sqlparser::ast::ObjectName;
 use std::sync::Arc;
@@ -128,13 +129,17 @@ pub(crate) fn bind_create(
     options: &SequenceOptions,
     if_not_exists: bool,
 ) -> Result<BoundStatement> {
-    let mut relation = match binder.new_named(name, RelationKind::Sequence, if_not_exists)? {
+    let body = || {
+        let sequence = defined(options, None, DataType::Int64)?;
+        Ok(RelationBody::Sequence(Sequence {
+            owner: owner(binder, options)?.flatten(),
+            ..sequence
+        }))
+    };
+    let relation = match binder.new_named(name, body, if_not_exists)? {
         Ok(relation) => relation,
         Err(existing) => return Ok(existing),
     };
-    let mut sequence = defined(options, None, DataType::Int64)?;
-    sequence.owner = owner(binder, options)?.flatten();
-    relation.sequence = Some(sequence);
     let create = CreateRelation {
         relation,
         graph: None,
@@ -159,7 +164,7 @@ pub(crate) fn bind_alter(
         }
         found => found?,
     };
-    let Some(from) = &relation.sequence else {
+    let Some(from) = relation.sequence() else {
         return Err(Error::user(
             SqlState::WRONG_OBJECT_TYPE,
             format!("\"{}\" is not a sequence", relation.name),
@@ -249,9 +254,9 @@ pub(super) fn of_column(
     let definition = definition(&quoted(&name), &sequence);
     let relation = binder.new_relation(
         QualifiedName { schema: Some(table.schema_name.clone()), name },
-        RelationKind::Sequence,
+        RelationBody::Sequence(sequence),
     );
-    Ok(Relation { definition, sequence: Some(sequence), owner: table.owner.clone(), ..relation })
+    Ok(Relation { definition, owner: table.owner.clone(), ..relation })
 }
 
 /// `table_column_seq` (or another word), shortened as Postgres does, with a number if that is
@@ -318,7 +323,7 @@ pub(crate) fn of_default(binder: &Binder<'_>, column: &ColumnDef) -> Result<Opti
         .context
         .catalog
         .named(&name, binder.context.search_path)
-        .filter(|r| r.sequence.is_some());
+        .filter(|r| r.sequence().is_some());
     let missing =
         || Error::user(SqlState::UNDEFINED_TABLE, format!("relation \"{name}\" does not exist"));
     Ok(Some(found.cloned().ok_or_else(missing)?))

@@ -59,7 +59,7 @@ pub(super) fn sink_planned(
     relation.columns = query_columns(&planned);
     // They become part of the plan, which must equal that of an earlier release.
     relation.columns.iter_mut().for_each(|column| column.scalar_type = None);
-    relation.spec = Some(ConnectorSpec { columns: relation.columns.clone(), ..spec });
+    relation.set_spec(Some(ConnectorSpec { columns: relation.columns.clone(), ..spec }));
     Ok(planned)
 }
 
@@ -67,8 +67,9 @@ fn query(binder: &Binder<'_>, tree: &CreateTree, relation: &mut Relation) -> Res
     match (&tree.from, &tree.query) {
         (Some(from), None) => {
             binder.relation(from)?;
-            let text = relation.query.insert(format!("SELECT * FROM {from}"));
-            let parsed = crate::parse::parse(text)?
+            let text = format!("SELECT * FROM {from}");
+            relation.set_query(Some(text.clone()));
+            let parsed = crate::parse::parse(&text)?
                 .pop()
                 .ok_or_else(|| Error::internal("an empty query"))?;
             let StatementTree::Sql(statement) = &parsed.tree else {
@@ -80,7 +81,7 @@ fn query(binder: &Binder<'_>, tree: &CreateTree, relation: &mut Relation) -> Res
             view_query(binder, query)
         }
         (None, Some((query, text))) => {
-            relation.query = Some(text.clone());
+            relation.set_query(Some(text.clone()));
             view_query(binder, query)
         }
         _ => {

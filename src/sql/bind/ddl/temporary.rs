@@ -48,7 +48,7 @@ fn as_steps(bound: BoundStatement) -> std::result::Result<DdlStatement, Box<Boun
     match bound {
         BoundStatement::Ddl(ddl) => Ok(*ddl),
         BoundStatement::CreateRelation(create) => Ok(DdlStatement::new(
-            format!("CREATE {}", create.relation.kind.name().to_uppercase()),
+            format!("CREATE {}", create.relation.kind().name().to_uppercase()),
             vec![DdlStep::Create(create)],
         )),
         other => Err(Box::new(other)),

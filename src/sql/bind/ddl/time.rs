@@ -69,7 +69,7 @@ pub(super) fn bind_time(
         );
     }
     let Some(seconds) = tree.time_options.get(RETENTION) else { return Ok(()) };
-    if relation.kind != RelationKind::Table || !relation.append_only {
+    if relation.kind() != RelationKind::Table || !relation.append_only {
         return Err(Error::unsupported("retention_seconds needs an APPEND ONLY table").with_hint(
             "To let rows expire from a view, filter it by now(), as in ts > now() - INTERVAL '1 \
              day'.",
@@ -170,7 +170,7 @@ pub(super) fn alter_options(
     let Some(def) = &mut relation.time.watermark else {
         return Err(Error::user(
             SqlState::WRONG_OBJECT_TYPE,
-            format!("{} \"{}\" has no watermark", relation.kind.name(), relation.name),
+            format!("{} \"{}\" has no watermark", relation.kind().name(), relation.name),
         ));
     };
     let ty = &relation.columns[def.column].data_type;

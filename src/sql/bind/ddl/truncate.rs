@@ -45,7 +45,7 @@ pub(crate) fn bind(binder: &Binder<'_>, truncate: &ast::Truncate) -> Result<Boun
     let mut steps: Vec<DdlStep> = tables.iter().map(|table| DdlStep::Lock(table.id)).collect();
     for table in &tables {
         // A connector's offsets and a sink's position belong to the table.
-        let is_replaceable = table.spec.is_none()
+        let is_replaceable = table.spec().is_none()
             && catalog.dependents(table.id).all(|sink| sink.target_table() != Some(table.id));
         let empty = Relation {
             id: NEW_RELATION,
@@ -62,7 +62,7 @@ pub(crate) fn bind(binder: &Binder<'_>, truncate: &ast::Truncate) -> Result<Boun
             .relations
             .values()
             .filter(|r| r.owning_table() == Some(table.id))
-            .filter_map(|r| Some((r.id, r.sequence.clone()?)))
+            .filter_map(|r| Some((r.id, r.sequence().cloned()?)))
         {
             let to =
                 Box::new(Sequence { next: Some(from.start), is_called: false, ..from.clone() });

@@ -9,6 +9,7 @@ use crate::bind::{Binder, declared_types};
 use crate::parse::{ColumnTree, ConstraintKind, ConstraintTree};
 use crate::statement::DdlStatement;
 use arrow::datatypes::DataType;
+use eddyline_protocol::RelationBody;
 use eddyline_protocol::StoredExpr;
 use eddyline_protocol::catalog::{CatalogChange, DEFAULT_SCHEMA};
 use eddyline_protocol::constraint::CheckConstraint;
@@ -90,7 +91,7 @@ pub(crate) fn bind_create(
     // The replacement of a function that a field's domain calls must reach the views that cast to
     // this type.
     let is_dependent_type =
-        |of: &Arc<Relation>| of.kind == RelationKind::Type && !of.depends_on.is_empty();
+        |of: &Arc<Relation>| of.kind() == RelationKind::Type && !of.depends_on.is_empty();
     relation.depends_on = binder
         .reads
         .borrow()
@@ -102,7 +103,7 @@ pub(crate) fn bind_create(
 }
 
 fn new_type(binder: &Binder<'_>, name: &ast::ObjectName) -> Result<Relation> {
-    match binder.new_named(name, RelationKind::Type, false) {
+    match binder.new_named(name, || Ok(RelationBody::Type), false) {
         Ok(Ok(relation)) => {
             refuse(&[(relation.is_temporary(), "a temporary type")]).map(|()| relation)
         }
@@ -166,7 +167,7 @@ pub(super) fn bind_domain(
     let own_default = relation.columns[0].default.as_ref();
     let named =
         own_default.iter().flat_map(|expr| references::referenced(expr, &relation, catalog));
-    let sequences = Vec::from_iter(named.filter(|of| of.sequence.is_some()).map(|of| of.id));
+    let sequences = Vec::from_iter(named.filter(|of| of.sequence().is_some()).map(|of| of.id));
     // Tables of any schema use it.
     let default = match own_default {
         Some(expr) => Some(StoredExpr {
@@ -238,7 +239,7 @@ pub(crate) fn bind_alter(binder: &Binder<'_>, alter: &ast::AlterType) -> Result<
 
 /// Refuses to drop a type while a column of a remaining relation has it.
 pub(super) fn check_unused(binder: &Binder<'_>, dropped: &[Arc<Relation>]) -> Result<()> {
-    for of in dropped.iter().filter(|relation| relation.kind == RelationKind::Type) {
+    for of in dropped.iter().filter(|relation| relation.kind() == RelationKind::Type) {
         let uses = |user: &&Arc<Relation>| {
             user.columns.iter().any(|c| c.uses_type(of.id))
                 && dropped.iter().all(|gone| gone.id != user.id)
@@ -250,7 +251,7 @@ pub(super) fn check_unused(binder: &Binder<'_>, dropped: &[Arc<Relation>]) -> Re
             )
             .with_detail(format!(
                 "a column of {} {} depends on type {}",
-                user.kind.name(),
+                user.kind().name(),
                 user.name,
                 of.name
             ))
@@ -264,7 +265,7 @@ pub(super) fn check_unused(binder: &Binder<'_>, dropped: &[Arc<Relation>]) -> Re
 /// because its plan would not see labels added later.
 pub(crate) fn check_columns(binder: &Binder<'_>, relation: &Relation) -> Result<()> {
     if relation.columns.iter().any(ColumnDef::has_domain_constraints)
-        && relation.spec.as_ref().is_some_and(|spec| !spec.is_pushed())
+        && relation.spec().is_some_and(|spec| !spec.is_pushed())
     {
         return Err(unsupported("a domain with constraints in a relation with a connector")
             .with_hint("Use its base type."));

@@ -25,10 +25,10 @@ impl Binder<'_> {
     /// The table that a statement changes.
     pub(crate) fn target(&self, name: &ObjectName, verb: &str) -> Result<Arc<Relation>> {
         let relation = self.relation(name)?;
-        let hint = match relation.kind {
+        let hint = match relation.kind() {
             RelationKind::Table
                 if relation.cdc_source().is_some()
-                    && relation.spec.as_ref().is_some_and(|spec| spec.key.is_empty()) =>
+                    && relation.spec().is_some_and(|spec| spec.key.is_empty()) =>
             {
                 "A captured table without a key is changed only at its source."
             }
@@ -54,7 +54,7 @@ impl Binder<'_> {
         };
         Err(Error::user(
             SqlState::WRONG_OBJECT_TYPE,
-            format!("cannot {verb} {} \"{}\"", relation.kind.name(), relation.name),
+            format!("cannot {verb} {} \"{}\"", relation.kind().name(), relation.name),
         )
         .with_hint(hint)
         .with_position(self.parsed.positions.of_location(name.span().start)))

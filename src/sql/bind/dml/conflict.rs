@@ -215,7 +215,7 @@ impl QueryBinder<'_> {
             .catalog
             .relations
             .get(&arbiters[0])
-            .and_then(|index| index.index.clone())
+            .and_then(|index| index.index().cloned())
             .unwrap_or_else(|| relation.key_index());
         let is_plain =
             relation.has_primary_key() && key.is_covering() && !key.details.are_nulls_equal;

@@ -38,7 +38,7 @@ pub(crate) fn recognise(
         LogicalPlan::Filter(_) => {
             // Rows to be modified must come from the table, not from an index.
             let is_table = |l: &crate::statement::KeyLookup| {
-                catalog.relations.get(&l.relation).is_some_and(|r| r.index.is_none())
+                catalog.relations.get(&l.relation).is_some_and(|r| r.index().is_none())
             };
             let read = lookup::recognise(node, catalog).filter(|l| l.whole_key && is_table(l))?;
             (Some(read), node.schema().as_ref().clone())

@@ -84,7 +84,7 @@ impl QueryBinder<'_> {
                     .catalog
                     .relations
                     .get(&scan.source.downcast_ref::<RelationSource>()?.relation)?;
-                (table.kind == RelationKind::Table).then(|| table.key.clone())
+                (table.kind() == RelationKind::Table).then(|| table.key.clone())
             }
             LogicalPlan::Filter(_) | LogicalPlan::SubqueryAlias(_) => {
                 self.table_key(plan.inputs()[0])

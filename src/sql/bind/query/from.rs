@@ -235,7 +235,7 @@ impl QueryBinder<'_> {
             return self.system_table(&name, source.ok_or_else(|| binder.unknown_relation(&name))?);
         };
         if let Some(source) =
-            relation.sequence.as_ref().and_then(|_| binder.context.system.sequence(relation.id))
+            relation.sequence().and_then(|_| binder.context.system.sequence(relation.id))
         {
             binder.check_privilege(
                 Privilege::Usage,
@@ -247,7 +247,7 @@ impl QueryBinder<'_> {
         binder.read(relation)?;
         self.note_mention(written, relation);
         let is_target = self.nesting == 1 && binder.bare.get() == Some(relation.id);
-        let mut item = match relation.kind {
+        let mut item = match relation.kind() {
             RelationKind::View => {
                 let rows = self.view(relation)?;
                 FromItem::named(
@@ -345,7 +345,7 @@ impl QueryBinder<'_> {
         let key = relation
             .key
             .iter()
-            .filter(|_| relation.kind == RelationKind::Table)
+            .filter(|_| relation.kind() == RelationKind::Table)
             .map(|at| rows.columns[*at].column.clone())
             .collect();
         rows.columns.iter_mut().zip(&relation.columns).for_each(|(column, definition)| {
@@ -406,7 +406,7 @@ impl QueryBinder<'_> {
                 format!("views are nested more than {MAX_VIEW_DEPTH} deep"),
             ));
         }
-        let query = parse_query(view.query.as_deref().unwrap_or_default())?;
+        let query = parse_query(view.query().unwrap_or_default())?;
         let options = ViewOptions::of(view);
         let path = stored_names::search_path(&view.schema_name, options.search_path.as_deref());
         let mut context = outer.context;

@@ -37,7 +37,7 @@ impl QueryBinder<'_> {
         }
         let relation = self.binder.relation(&name)?;
         self.binder.read(&relation)?;
-        if !matches!(relation.kind, RelationKind::Table | RelationKind::MaterializedView) {
+        if !matches!(relation.kind(), RelationKind::Table | RelationKind::MaterializedView) {
             return Err(Error::user(
                 SqlState::WRONG_OBJECT_TYPE,
                 format!("\"{}\" is not a table or materialized view", relation.name),

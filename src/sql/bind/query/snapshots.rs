@@ -15,9 +15,9 @@ impl QueryBinder<'_> {
     /// A copy of the relation, to which a query adds its options.
     fn snapshot_source(&self, name: &QualifiedName) -> Result<Option<Relation>> {
         let found = self.binder.find(name).filter(|found| {
-            !self.binder.for_view && found.spec.as_ref().is_some_and(|spec| spec.has_snapshots())
+            !self.binder.for_view && found.spec().is_some_and(|spec| spec.has_snapshots())
         });
-        let found = found.filter(|found| found.kind != RelationKind::Sink);
+        let found = found.filter(|found| found.kind() != RelationKind::Sink);
         found.map(|source| self.binder.read(source).map(|()| Relation::clone(source))).transpose()
     }
 
@@ -33,7 +33,7 @@ impl QueryBinder<'_> {
         else {
             return Ok(None);
         };
-        let spec = source.spec.get_or_insert_default();
+        let Some(spec) = source.spec_mut() else { return Ok(None) };
         spec.columns = columns;
         spec.options.insert("metadata_table".into(), table.to_owned());
         Ok(Some(FromItem::named(
@@ -51,14 +51,15 @@ impl QueryBinder<'_> {
         let Some(ast::TableVersion::ForSystemTimeAsOf(moment)) = version else { return Ok(None) };
         let name = self.binder.qualified(written)?;
         let Some(mut source) =
-            self.snapshot_source(&name)?.filter(|source| source.kind == RelationKind::Source)
+            self.snapshot_source(&name)?.filter(|source| source.kind() == RelationKind::Source)
         else {
             return Ok(None);
         };
         if name.schema.is_none() && self.common_table(&name.name)?.is_some() {
             return Ok(None);
         }
-        source.spec.get_or_insert_default().options.extend([self.snapshot_option(moment)?]);
+        let Some(spec) = source.spec_mut() else { return Ok(None) };
+        spec.options.extend([self.snapshot_option(moment)?]);
         Ok(Some(FromItem::named(self.messages(&source)?, &name.name)))
     }
 

@@ -29,7 +29,7 @@ pub(crate) fn bind_analyze(
 /// Each shard of a job with its operators below it.
 pub(crate) fn bind_analyze_job(binder: &Binder<'_>, name: &ObjectName) -> Result<BoundStatement> {
     let relation = binder.relation(name)?;
-    if !matches!(relation.kind, RelationKind::MaterializedView | RelationKind::Sink) {
+    if !matches!(relation.kind(), RelationKind::MaterializedView | RelationKind::Sink) {
         return Err(Error::user(
             SqlState::WRONG_OBJECT_TYPE,
             format!("\"{}\" is not a materialized view or sink", relation.name),

@@ -5,6 +5,7 @@ use crate::parse::{FeedTree, SubscriptionTree};
 use crate::statement::{BoundStatement, CreateRelation, SubscribeStatement};
 use arrow::array::AsArray;
 use arrow::datatypes::{DataType, Field, IntervalMonthDayNanoType, IntervalUnit, Schema};
+use eddyline_protocol::RelationBody;
 use eddyline_protocol::subscription::Subscription;
 use eddyline_protocol::{Relation, RelationKind};
 use eddyline_types::value_parse::parse_column;
@@ -19,10 +20,10 @@ const RETENTION: Duration = Duration::from_secs(24 * 3600);
 /// A table or materialized view.
 fn followed(binder: &Binder<'_>, name: &ObjectName) -> Result<Arc<Relation>> {
     let relation = binder.relation(name)?;
-    if matches!(relation.kind, RelationKind::Table | RelationKind::MaterializedView) {
+    if matches!(relation.kind(), RelationKind::Table | RelationKind::MaterializedView) {
         return Ok(relation);
     }
-    let message = format!("cannot subscribe to {} \"{}\"", relation.kind.name(), relation.name);
+    let message = format!("cannot subscribe to {} \"{}\"", relation.kind().name(), relation.name);
     let error = Error::user(SqlState::WRONG_OBJECT_TYPE, message)
         .with_hint("Subscribe to a table or a materialized view.");
     Err(error.with_position(binder.positions().of_location(name.span().start)))
@@ -30,7 +31,7 @@ fn followed(binder: &Binder<'_>, name: &ObjectName) -> Result<Arc<Relation>> {
 
 pub(crate) fn bind_subscribe(binder: &Binder<'_>, tree: &FeedTree) -> Result<BoundStatement> {
     let named = binder.relation(&tree.name)?;
-    let subscription = named.subscription.as_ref();
+    let subscription = named.subscription();
     if tree.is_subscription && subscription.is_none() {
         return Err(Error::user(
             SqlState::WRONG_OBJECT_TYPE,
@@ -78,19 +79,23 @@ pub(crate) fn bind_subscription(
     tree: &SubscriptionTree,
 ) -> Result<BoundStatement> {
     let of = followed(binder, &tree.of)?;
-    let mut relation =
-        match binder.new_named(&tree.name, RelationKind::Subscription, tree.if_not_exists)? {
-            Ok(relation) => relation,
-            Err(existing) => return Ok(existing),
-        };
-    let retention =
-        tree.options.get("retention").map_or(Ok(RETENTION), |text| duration("retention", text))?;
+    let body = || {
+        let retention = tree
+            .options
+            .get("retention")
+            .map_or(Ok(RETENTION), |text| duration("retention", text))?;
+        let retention_ms = retention.as_millis() as u64;
+        Ok(RelationBody::Subscription(Subscription {
+            of: of.id,
+            retention_ms,
+            ..Subscription::default()
+        }))
+    };
+    let mut relation = match binder.new_named(&tree.name, body, tree.if_not_exists)? {
+        Ok(relation) => relation,
+        Err(existing) => return Ok(existing),
+    };
     relation.depends_on = vec![of.id];
-    relation.subscription = Some(Subscription {
-        of: of.id,
-        retention_ms: retention.as_millis() as u64,
-        ..Subscription::default()
-    });
     let if_not_exists = tree.if_not_exists;
     let create = CreateRelation {
         relation,

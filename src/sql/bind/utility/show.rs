@@ -41,13 +41,12 @@ pub(crate) fn bind_show(binder: &Binder<'_>, tree: &ShowTree) -> Result<BoundSta
                 ));
             }
             let listed = catalog.relations.values().filter(|r| {
-                r.kind == *kind
+                r.kind() == *kind
                     && in_path(&r.schema_name)
                     && catalog.is_visible(r.id)
                     && !r.is_retired()
             });
-            let names =
-                listed.map(|r| r.function.as_ref().map_or(&r.name, |function| &function.name));
+            let names = listed.map(|r| r.function().map_or(&r.name, |function| &function.name));
             sorted_names(names.filter(|name| like.as_ref().is_none_or(|like| like.is_match(name))))
         }
         ShowTree::Jobs => {
@@ -74,7 +73,7 @@ pub(crate) fn bind_show(binder: &Binder<'_>, tree: &ShowTree) -> Result<BoundSta
         ShowTree::Connections => sorted_names(catalog.connections.keys()),
         ShowTree::Create { kind, name } => {
             let relation = binder.relation(name)?;
-            if relation.kind != *kind {
+            if relation.kind() != *kind {
                 return Err(Error::user(
                     SqlState::WRONG_OBJECT_TYPE,
                     format!("\"{}\" is not a {}", relation.name, kind.name()),

@@ -21,7 +21,7 @@ impl ParsedStatement {
 /// have; then come the view's columns.
 pub(crate) fn bind_verify(binder: &Binder<'_>, name: &ObjectName) -> Result<BoundStatement> {
     let view = binder.relation(name)?;
-    if view.kind != RelationKind::MaterializedView {
+    if view.kind() != RelationKind::MaterializedView {
         return Err(Error::user(
             SqlState::WRONG_OBJECT_TYPE,
             format!("\"{}\" is not a materialized view", view.name),

@@ -55,7 +55,7 @@ pub(crate) fn with_watermarks(
         *next += 1;
         LateColumn { column, position: *position, origin: *next, follows: Vec::new() }
     };
-    let is_checked = relation.kind == RelationKind::Source;
+    let is_checked = relation.kind() == RelationKind::Source;
     let own = InputWatermarks {
         relation: relation.clone(),
         columns: found.map(late_column).collect(),
@@ -127,7 +127,7 @@ pub(crate) fn group_inputs(tree: &mut StreamPlan) {
                 .collect();
             // A view's watermark may be that of a union with an idle input.
             input.is_checked |=
-                !column.follows.is_empty() || relation.kind == RelationKind::MaterializedView;
+                !column.follows.is_empty() || relation.kind() == RelationKind::MaterializedView;
         }
     });
 }
@@ -180,7 +180,7 @@ impl GraphBuilder {
             origin,
             relation: relation.id,
             splits: is_reader.then(|| self.table("splits", fields, vec![0], 0)),
-            holds: is_reader || relation.spec.as_ref().is_none_or(|spec| spec.is_pushed()),
+            holds: is_reader || relation.spec().is_none_or(|spec| spec.is_pushed()),
             json: row_as_json(relation, &schema, &all_columns(&schema))?,
         };
         self.push(open, OperatorKind::Watermark(Box::new(node)), schema);
@@ -217,7 +217,7 @@ impl GraphBuilder {
     fn open_input(&mut self, plan: &StreamPlan, own: &InputWatermarks) -> Result<OpenFragment> {
         let mut open = self.open(&plan.inputs[0])?;
         if let (RelationKind::Source, Some(def), [column]) =
-            (own.relation.kind, &own.relation.time.watermark, &own.columns[..])
+            (own.relation.kind(), &own.relation.time.watermark, &own.columns[..])
         {
             self.push_watermark(&mut open, &own.relation, def, column.origin)?;
             return Ok(open);

@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 impl AlterTableBinder<'_, '_> {
     fn check_unread_by_name(&self, position: usize, what: &str) -> Result<()> {
-        let Some(spec) = &self.new.spec else { return Ok(()) };
+        let Some(spec) = self.new.spec() else { return Ok(()) };
         if self.new.cdc_source().is_some()
             && spec.options.get(INCLUDE_TIMESTAMP) != Some(&self.new.columns[position].name)
         {
@@ -193,7 +193,7 @@ impl AlterTableBinder<'_, '_> {
         );
         let readers = self.readers_of(position, self.without(position));
         if !details.is_empty() || !cascade && !readers.is_empty() {
-            details.extend(readers.iter().map(|r| format!("{} {}", r.kind.name(), r.name)));
+            details.extend(readers.iter().map(|r| format!("{} {}", r.kind().name(), r.name)));
             let lines: Vec<String> =
                 details.iter().map(|what| format!("{what} depends on {of}")).collect();
             return Err(Error::user(
@@ -258,19 +258,23 @@ impl AlterTableBinder<'_, '_> {
         };
         let needs = |reader: &&Arc<Relation>| {
             let planner = Binder::new(self.binder.parsed, &context, &[], false);
-            reader.function.as_ref().is_some_and(|f| !functions::still_binds(&planner, f))
+            reader.function().is_some_and(|f| !functions::still_binds(&planner, f))
                 || runs_over(reader)
                 || reader
-                    .spec
-                    .as_ref()
+                    .spec()
                     .and_then(ConnectorSpec::target_table)
                     .is_some_and(|(id, to)| id == self.new.id && to.contains(&position))
-                || (reader.query.is_some()
+                || (reader.query().is_some()
                     && Binder::new(self.binder.parsed, &context, &[], true)
                         .infer(|b| b.view(reader))
                         .is_err())
         };
-        known.dependents(self.new.id).filter(|r| r.index.is_none()).filter(needs).cloned().collect()
+        known
+            .dependents(self.new.id)
+            .filter(|r| r.index().is_none())
+            .filter(needs)
+            .cloned()
+            .collect()
     }
 
     pub(super) fn rename(&mut self, position: usize, new: &str) -> Result<()> {
@@ -296,7 +300,7 @@ impl AlterTableBinder<'_, '_> {
         column.history.push((NOW, Some(old.clone())));
         // Views keep resolving the old name, but function bodies are bound again at every call.
         let readers = self.readers_of(position, self.new.clone());
-        let broken = readers.iter().find(|r| r.function.is_some());
+        let broken = readers.iter().find(|r| r.function().is_some());
         broken.map_or(Ok(()), |f| {
             let message = format!(
                 "cannot rename column {old} of table {}: function {} names it",
@@ -356,7 +360,7 @@ impl AlterTableBinder<'_, '_> {
                 .context
                 .catalog
                 .dependents(self.new.id)
-                .any(|r| r.has_job() && r.index.is_none())
+                .any(|r| r.has_job() && r.index().is_none())
         {
             let message = format!(
                 "what reads table \"{}\" relies on column \"{}\" having no NULL",
@@ -394,7 +398,7 @@ impl AlterTableBinder<'_, '_> {
         // releases.
         let is_pinned = || {
             self.new.append_only
-                || self.new.spec.is_some()
+                || self.new.spec().is_some()
                 || !self.readers_of(position, self.without(position)).is_empty()
         };
         let is_newer = new.data_type != old.data_type
@@ -440,7 +444,7 @@ impl AlterTableBinder<'_, '_> {
         let Some(reader) = readers.first() else { return Ok(()) };
         let detail = format!(
             "{} {} depends on column \"{}\"",
-            reader.kind.name(),
+            reader.kind().name(),
             reader.name,
             self.new.columns[position].name
         );

@@ -85,8 +85,7 @@ impl AlterTableBinder<'_, '_> {
     /// The index of a UNIQUE constraint.
     fn unique(&self, name: &str) -> Option<Arc<Relation>> {
         let is_meant = |index: &&Relation| {
-            index.name == name
-                && index.index.as_ref().is_some_and(|of| of.details.constraint.is_some())
+            index.name == name && index.index().is_some_and(|of| of.details.constraint.is_some())
         };
         let catalog = self.binder.context.catalog;
         catalog

@@ -20,6 +20,7 @@ use crate::statement::{
 };
 use crate::stream::generated::required_generated;
 use crate::stream::table::{check_generated, plan_table};
+use eddyline_protocol::RelationBody;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::cdc::CDC_TABLE;
 use eddyline_protocol::constraint::KeyPart;
@@ -46,18 +47,18 @@ pub(crate) fn bind_alter(binder: &Binder<'_>, tree: &AlterTree) -> Result<BoundS
     if tree.kind == RelationKind::Source {
         return bind_source(binder, tree, &old);
     }
-    if old.kind != RelationKind::Table {
+    if old.kind() != RelationKind::Table {
         return Err(Error::user(
             SqlState::WRONG_OBJECT_TYPE,
-            format!("the columns of {} \"{}\" cannot be altered", old.kind.name(), old.name),
+            format!("the columns of {} \"{}\" cannot be altered", old.kind().name(), old.name),
         )
-        .with_hint(if old.kind == RelationKind::Source {
+        .with_hint(if old.kind() == RelationKind::Source {
             "Use ALTER SOURCE ... ADD COLUMN."
         } else {
             "Drop it and create it again."
         }));
     }
-    if old.spec.as_ref().is_some_and(|spec| spec.has_snapshots()) {
+    if old.spec().is_some_and(|spec| spec.has_snapshots()) {
         return Err(Error::unsupported(
             "changing the columns or constraints of a copy of an Iceberg table is not supported",
         )
@@ -89,7 +90,7 @@ pub(crate) fn bind_alter(binder: &Binder<'_>, tree: &AlterTree) -> Result<BoundS
 /// A source only gets new columns. Jobs that read it already keep the columns that they were
 /// planned with.
 fn bind_source(binder: &Binder<'_>, tree: &AlterTree, old: &Relation) -> Result<BoundStatement> {
-    if old.kind != RelationKind::Source {
+    if old.kind() != RelationKind::Source {
         return Err(Error::user(
             SqlState::WRONG_OBJECT_TYPE,
             format!("\"{}\" is not a source", old.name),
@@ -99,7 +100,7 @@ fn bind_source(binder: &Binder<'_>, tree: &AlterTree, old: &Relation) -> Result<
         return Err(Error::unsupported("a source of change data capture has no columns")
             .with_hint("Alter its table."));
     }
-    if old.spec.as_ref().is_some_and(|spec| spec.has_snapshots()) {
+    if old.spec().is_some_and(|spec| spec.has_snapshots()) {
         return Err(Error::unsupported(
             "altering the columns of an Iceberg source is not supported",
         )
@@ -159,7 +160,7 @@ fn is_new_column(relation: &Relation, name: &str, if_not_exists: bool) -> Result
 fn finish_relation(binder: &Binder<'_>, new: &mut Relation) -> Result<()> {
     binder.bind_column_expressions(new);
     let read = create::read_columns(new);
-    if let Some(spec) = &mut new.spec {
+    if let RelationBody::Source(Some(spec)) | RelationBody::Table(Some(spec)) = &mut new.body {
         // Dropping a column shifts the later ones.
         let (key, columns) = if spec.connector == CDC_TABLE {
             (&new.key, &new.columns)
@@ -184,7 +185,7 @@ fn append_statement(binder: &Binder<'_>, new: &mut Relation) {
     new.definition = format!(
         "{};\n{}",
         new.definition,
-        super::redaction::definition(new.kind, &binder.parsed.text)
+        super::redaction::definition(new.kind(), &binder.parsed.text)
     );
 }
 
@@ -281,7 +282,7 @@ impl AlterTableBinder<'_, '_> {
     }
 
     fn rewrite(&mut self, what: &str) -> Result<()> {
-        let is_fed = self.new.spec.is_some() || self.new.time != Default::default();
+        let is_fed = self.new.spec().is_some() || self.new.time != Default::default();
         if is_fed && self.new.cdc_source().is_none() {
             return Err(Error::unsupported(format!(
                 "{what} is not supported in a table with a connector, a watermark or a retention \
@@ -297,7 +298,7 @@ impl AlterTableBinder<'_, '_> {
     fn drop_relations(&mut self, relations: &[Arc<Relation>]) -> Result<()> {
         relations
             .iter()
-            .filter(|r| r.index.is_none())
+            .filter(|r| r.index().is_none())
             .try_for_each(|r| self.binder.check_owner(&PrivilegeObject::Relation(r.id)))?;
         let relations: Vec<ObjectId> =
             drop::dependents_first(self.binder, relations).iter().map(|r| r.id).collect();
@@ -313,7 +314,7 @@ impl AlterTableBinder<'_, '_> {
             .filter(|index| index.id != NEW_RELATION)
         {
             let mut new = old.clone();
-            let Some(of) = &mut new.index else { continue };
+            let RelationBody::Index(of) = &mut new.body else { continue };
             let keys = of.details.keys.iter_mut().filter_map(|key| {
                 if let KeyPart::Expression(expr) = &mut key.value { Some(expr) } else { None }
             });
@@ -341,7 +342,7 @@ impl AlterTableBinder<'_, '_> {
         };
         let checked = required_generated;
         let is_same = stored(&self.new) == stored(self.old)
-            && self.new.spec == self.old.spec
+            && self.new.spec() == self.old.spec()
             && checked(&self.new) == checked(self.old);
         let graph =
             if is_same { None } else { Some(Box::new(plan_table(self.binder, &self.new)?)) };

@@ -30,7 +30,7 @@ pub(crate) fn bind_options(
     }
     let old = binder.relation(name)?;
     binder.check_owner(&PrivilegeObject::Relation(old.id))?;
-    if old.kind != kind {
+    if old.kind() != kind {
         return Err(Error::user(
             SqlState::WRONG_OBJECT_TYPE,
             format!("\"{}\" is not a {}", old.name, kind.name()),

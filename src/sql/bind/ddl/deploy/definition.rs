@@ -93,7 +93,7 @@ impl ObjectDefinition {
 
     /// Only its kind and name.
     pub fn named(relation: &Arc<Relation>) -> Self {
-        let name = match &relation.function {
+        let name = match relation.function() {
             Some(of) => format!(
                 "{}.{}{}",
                 quote_ident(&relation.schema_name),
@@ -103,7 +103,7 @@ impl ObjectDefinition {
             None => relation.qualified_name(),
         };
         ObjectDefinition {
-            kind: relation.as_domain().map_or(relation.kind.name(), |_| "domain"),
+            kind: relation.as_domain().map_or(relation.kind().name(), |_| "domain"),
             name,
             relation: Some(relation.clone()),
             ..Self::default()
@@ -172,7 +172,7 @@ pub struct DefinitionReader<'a> {
 impl DefinitionReader<'_> {
     /// Whether a relation has a statement of its own.
     fn is_standalone(&self, relation: &Relation) -> bool {
-        let owner = relation.sequence.as_ref().and_then(|sequence| sequence.owner.as_ref());
+        let owner = relation.sequence().and_then(|sequence| sequence.owner.as_ref());
         let column = owner.and_then(|(table, name)| {
             self.catalog.relations.get(table)?.columns.iter().find(|column| column.name == *name)
         });
@@ -180,7 +180,7 @@ impl DefinitionReader<'_> {
             && !relation.is_retired()
             && relation.schema_name != eddyline_protocol::catalog::REQUESTS_SCHEMA
             && column.is_none_or(|column| column.identity.is_none())
-            && relation.index.as_ref().is_none_or(|index| index.details.constraint.is_none())
+            && relation.index().is_none_or(|index| index.details.constraint.is_none())
     }
 
     /// The relations with a statement, each after those that it needs. The order depends only on
@@ -207,7 +207,7 @@ impl DefinitionReader<'_> {
             .collect();
         open.sort_by_key(|relation| {
             (
-                kinds.iter().position(|kind| *kind == relation.kind),
+                kinds.iter().position(|kind| *kind == relation.kind()),
                 &relation.schema_name,
                 &relation.name,
             )
@@ -256,17 +256,17 @@ impl DefinitionReader<'_> {
         let mut object = ObjectDefinition::named(relation);
         let inputs = relation.depends_on.iter().filter_map(|id| self.catalog.relations.get(id));
         object.inputs = inputs
-            .filter(|input| input.index.is_none())
+            .filter(|input| input.index().is_none())
             .map(|input| input.qualified_name())
             .collect();
-        object.query = relation.query.as_ref().map(|text| self.qualified(text, relation));
-        if let Some(index) = &relation.index {
+        object.query = relation.query().map(|text| self.qualified(text, relation));
+        if let Some(index) = relation.index() {
             let table = self.get(index.table)?;
             object.body = self.qualified(
                 index.definition(&relation.name, table).trim_start_matches("CREATE "),
                 table,
             );
-        } else if let Some(sequence) = &relation.sequence {
+        } else if let Some(sequence) = relation.sequence() {
             object.body = format!(
                 " AS {} {}",
                 eddyline_types::sql_types::short_name(&sequence.data_type),
@@ -276,7 +276,7 @@ impl DefinitionReader<'_> {
                 object.owned_by =
                     Some(format!("{}.{}", self.get(*table)?.qualified_name(), quote_ident(column)));
             }
-        } else if let Some(subscription) = &relation.subscription {
+        } else if let Some(subscription) = relation.subscription() {
             let seconds = subscription.retention_ms as f64 / 1000.0;
             object.body = format!(
                 " FROM {} WITH (retention = '{seconds} seconds')",
@@ -300,7 +300,7 @@ impl DefinitionReader<'_> {
             .columns
             .first()
             .and_then(|of| of.declared.as_ref())
-            .filter(|_| relation.kind == RelationKind::Type)
+            .filter(|_| relation.kind() == RelationKind::Type)
         {
             let fields = declared.fields.iter().map(|field| {
                 Ok(format!("{} {}", quote_ident(&field.name), self.type_name(field)?))
@@ -367,14 +367,14 @@ impl DefinitionReader<'_> {
                     }
                 }
                 read_connector(relation, tree, object);
-                match relation.kind {
+                match relation.kind() {
                     RelationKind::Sink => object.body = self.sink_body(relation, tree)? + emit,
                     _ => self.read_table(relation, tree, object)?,
                 }
             }
             StatementTree::Object(tree) => {
                 let (ObjectTree::CreateFunction(tree), Some(function)) =
-                    (tree.as_ref(), &relation.function)
+                    (tree.as_ref(), relation.function())
                 else {
                     return Err(unexpected());
                 };
@@ -388,7 +388,7 @@ impl DefinitionReader<'_> {
             }
             StatementTree::Sql(statement) => {
                 let (Statement::CreateFunction(tree), Some(function)) =
-                    (statement.as_ref(), &relation.function)
+                    (statement.as_ref(), relation.function())
                 else {
                     return Err(unexpected());
                 };
@@ -415,7 +415,7 @@ impl DefinitionReader<'_> {
 
     fn sink_body(&self, sink: &Relation, tree: &CreateTree) -> Result<String> {
         let mut body = String::new();
-        if let Some((table, columns)) = sink.spec.as_ref().and_then(|spec| spec.target_table()) {
+        if let Some((table, columns)) = sink.spec().and_then(|spec| spec.target_table()) {
             let table = self.get(table)?;
             body = format!(" INTO {} ({})", table.qualified_name(), table.column_list(&columns));
         }
@@ -435,7 +435,7 @@ impl DefinitionReader<'_> {
 
 /// The stored text says which options are the relation's own, and the connector has their values.
 fn read_connector(relation: &Relation, tree: &CreateTree, object: &mut ObjectDefinition) {
-    let Some(spec) = &relation.spec else {
+    let Some(spec) = relation.spec() else {
         return object
             .options
             .retain(|name, _| name == "timezone" || crate::bind::ddl::time::is_time_option(name));

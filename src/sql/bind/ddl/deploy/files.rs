@@ -43,18 +43,16 @@ impl DefinedName {
         };
         let is_meant = |relation: &Relation| match self {
             DefinedName::Relation(parts) => {
-                let table =
-                    relation.index.as_ref().map(|index| index.table).or(relation.owning_table());
+                let table = relation.index().map(|index| index.table).or(relation.owning_table());
                 is_at(parts, relation, &relation.name)
                     || table
                         .and_then(|id| catalog.relations.get(&id))
                         .is_some_and(|table| is_at(parts, table, &table.name))
             }
-            DefinedName::Function(parts) => relation
-                .function
-                .as_ref()
-                .is_some_and(|function| is_at(parts, relation, &function.name)),
-            DefinedName::Index { table, name } => relation.index.as_ref().is_some_and(|index| {
+            DefinedName::Function(parts) => {
+                relation.function().is_some_and(|function| is_at(parts, relation, &function.name))
+            }
+            DefinedName::Index { table, name } => relation.index().is_some_and(|index| {
                 let is_of_table = || {
                     catalog.relations.get(&index.table).map(|of| &of.name) == table.last()
                         && index.details.constraint.is_none()

@@ -384,7 +384,7 @@ impl ObjectDefinition {
         old: &ObjectDefinition,
         is_alterable: IsAlterable,
     ) -> Result<Vec<MigrationStep>> {
-        let spec = old.relation.as_ref().and_then(|relation| relation.spec.as_ref());
+        let spec = old.relation.as_ref().and_then(|relation| relation.spec());
         let mut set = Vec::new();
         let mut reset = Vec::new();
         for name in BTreeSet::from_iter(self.options.keys().chain(old.options.keys())) {

@@ -60,7 +60,7 @@ impl DefinitionReader<'_> {
         let identity = column.identity.and_then(|identity| {
             let owner = Some((table.id, column.name.clone()));
             let (name, sequence) = self.catalog.relations.values().find_map(|found| {
-                Some((&found.name, found.sequence.as_ref().filter(|of| of.owner == owner)?))
+                Some((&found.name, found.sequence().filter(|of| of.owner == owner)?))
             })?;
             let when = if identity == IdentityGeneration::Always { "ALWAYS" } else { "BY DEFAULT" };
             Some(format!(
@@ -128,7 +128,7 @@ impl DefinitionReader<'_> {
         if let Some(columns) = table.rules.distribution.and_then(|count| table.key.get(..count)) {
             object.distribution = format!(" DISTRIBUTED BY ({})", table.column_list(columns));
         }
-        object.body += if table.append_only && table.kind == RelationKind::Table {
+        object.body += if table.append_only && table.kind() == RelationKind::Table {
             " APPEND ONLY"
         } else {
             ""

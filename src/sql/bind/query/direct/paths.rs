@@ -248,8 +248,7 @@ impl<'q> PathFinder<'_, 'q> {
     ) -> Option<Vec<KeyValue<'q>>> {
         let column = |at: usize| own_column((self.input, at));
         let values: Vec<Expr> = match relation
-            .index
-            .as_ref()
+            .index()
             .filter(|index| !index.is_covering() && relation.id != table.id)
         {
             None => desc.key.iter().map(|key| column(key.column)).collect(),
@@ -347,11 +346,7 @@ impl<'q> PathFinder<'_, 'q> {
         path: &KeyPath<'q>,
         statistics: &RelationStatistics,
     ) -> Option<f64> {
-        path.relation
-            .index
-            .as_ref()
-            .is_none_or(|index| index.details.predicate.is_none())
-            .then_some(())?;
+        path.relation.index().is_none_or(|index| index.details.predicate.is_none()).then_some(())?;
         let key = self.key(table, path.relation, path.desc)?;
         let distinct = key[..path.fixed.len()]
             .iter()
@@ -421,7 +416,7 @@ impl<'q> PathFinder<'_, 'q> {
             };
             path.is_reversed = self.direction(&key, &desc.key, width, &has_nulls);
         }
-        let index = relation.index.as_ref();
+        let index = relation.index();
         let unique_width = index
             .filter(|index| index.details.is_unique)
             .map_or(key.len(), |index| index.keys().len());

@@ -217,8 +217,7 @@ fn key_names(table: &Relation, path: &KeyPath<'_>, is_range: bool) -> String {
     };
     let names: Vec<String> = match path
         .relation
-        .index
-        .as_ref()
+        .index()
         .filter(|index| !index.is_covering() && path.relation.id != table.id)
     {
         Some(index) => index.keys().into_iter().map(|key| name(key.value)).collect(),
@@ -371,7 +370,7 @@ impl<'q> BlockBuilder<'q> {
         );
         let read =
             |relation: &Relation| DirectRead { relation: relation.id, columns: columns.to_vec() };
-        Some(match path.relation.id == table.id || path.relation.index.as_ref()?.is_covering() {
+        Some(match path.relation.id == table.id || path.relation.index()?.is_covering() {
             true => (read(path.relation), key),
             false => (read(table), KeyAccess { index: Some(path.relation.id), ..key }),
         })
