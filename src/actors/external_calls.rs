@@ -8,6 +8,7 @@
 use crate::shard_registry::ShardRegistry;
 use arrow::array::ArrayRef;
 use eddyline_connect::{CallBudget, CallOutcome, ExternalFunction, with_hint};
+use eddyline_env::backoff::Backoff;
 use eddyline_env::clock::{self, Instant};
 use eddyline_operators::external::queue::{CallDigest, CallQueue, PendingCall};
 
@@ -24,7 +25,7 @@ pub type OpenEndpoint =
     Arc<dyn Fn(ObjectId, &ConnectorSpec) -> Result<Arc<dyn ExternalFunction>> + Send + Sync>;
 
 /// Initial and maximum backoff; it doubles after each failure.
-const BACKOFF_RANGE: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(10)];
+const BACKOFF: Backoff = Backoff::from_millis(200, 10_000);
 /// A request that takes longer shows in the job's status.
 const SLOW_REQUEST: Duration = Duration::from_secs(3);
 /// How often an exhausted budget is checked: its period follows the wall clock, and the calls may
@@ -58,7 +59,7 @@ pub(crate) struct CallWorker {
     budget: Option<CallBudget>,
     /// Earliest next request, set by the rate limit or by the endpoint.
     not_before: Instant,
-    pause: Duration,
+    backoff: Backoff,
     /// The end of the last backoff.
     paused_until: Instant,
     /// A stack of what is to be sent before any new call.
@@ -117,7 +118,7 @@ impl CallWorker {
                 concurrency: 1,
                 budget: None,
                 not_before: clock::now(),
-                pause: BACKOFF_RANGE[0],
+                backoff: BACKOFF,
                 paused_until: clock::now(),
                 batches: Vec::new(),
                 suspects: BTreeMap::new(),
@@ -252,7 +253,7 @@ impl CallWorker {
                 return self.retry(batch, &error);
             }
         };
-        self.pause = BACKOFF_RANGE[0];
+        self.backoff.reset();
         self.queue.set_outage(None);
         match batch.fault.take() {
             Some((error, is_final)) => self.isolate(batch, error, is_final),
@@ -294,7 +295,7 @@ impl CallWorker {
         } else if is_final || failures + 1 == MAX_FAILURES {
             self.answer([(calls[0].digest, Err(error))]);
         } else {
-            let time = clock::now() + BACKOFF_RANGE[0] * (1 << failures);
+            let time = clock::now() + BACKOFF.after(failures);
             self.suspects.insert(
                 (time, calls[0].digest),
                 CallBatch { calls, failures: failures + 1, fault: None },
@@ -322,8 +323,7 @@ impl CallWorker {
         self.batches.iter_mut().for_each(|batch| batch.fault = None);
         // Requests that fail together count once.
         if self.paused_until <= clock::now() {
-            self.paused_until = clock::now() + self.pause;
-            self.pause = BACKOFF_RANGE[1].min(2 * self.pause);
+            self.paused_until = clock::now() + self.backoff.next_pause();
         }
         self.not_before = self.not_before.max(self.paused_until);
     }

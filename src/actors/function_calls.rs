@@ -5,6 +5,7 @@
 //! view.
 
 use crate::shard_registry::ShardRegistry;
+use eddyline_env::backoff::Backoff;
 use eddyline_env::clock::{self, Instant};
 use eddyline_operators::functions::channel::{FunctionChannel, FunctionRequest};
 use eddyline_protocol::function::{CallResults, Routine};
@@ -23,7 +24,7 @@ const SHORT_PATIENCE: Duration = Duration::from_secs(1);
 const FAULT_MEMORY: Duration = Duration::from_secs(60);
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);
 /// Initial and maximum backoff; it doubles after each failure.
-const BACKOFF_RANGE: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(5)];
+const BACKOFF: Backoff = Backoff::from_millis(200, 5000);
 
 pub(crate) struct FunctionCaller {
     shard_registry: Arc<ShardRegistry>,
@@ -91,14 +92,13 @@ impl FunctionCaller {
 
     /// Repeats a request until it is answered.
     async fn results(&mut self, request: &FunctionRequest, generation: u64) -> CallResults {
-        let mut pause = BACKOFF_RANGE[0];
+        let mut backoff = BACKOFF;
         loop {
             match self.attempt(request, generation).await {
                 Ok(results) => return results,
                 Err(error) => self.stall(generation, eddyline_connect::with_hint(&error)),
             }
-            clock::sleep(pause).await;
-            pause = BACKOFF_RANGE[1].min(2 * pause);
+            backoff.pause().await;
         }
     }
 

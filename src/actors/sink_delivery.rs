@@ -20,6 +20,7 @@ use arrow::datatypes::{Int16Type, Int64Type};
 use eddyline_connect::{
     OnError, SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, with_hint,
 };
+use eddyline_env::backoff::Backoff;
 use eddyline_env::clock;
 use eddyline_protocol::cdc::AUTO_SCHEMA_CHANGE;
 use eddyline_protocol::fault::{RelationFault, TARGET_DIVERGED};
@@ -48,8 +49,8 @@ const LINGER_BYTES: usize = 256 << 20;
 /// Rejected rows that may wait to be recorded.
 const MAX_UNRECORDED: usize = 1000;
 /// Doubles after each failure.
-const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
-const MAX_BACKOFF: Duration = Duration::from_secs(10);
+const SHORTEST_PAUSE: Duration = Duration::from_millis(250);
+const BACKOFF: Backoff = Backoff::from_millis(250, 10_000);
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 const SKIP_HINT: &str =
     "ALTER SINK ... SET on_error = 'record' skips such rows and keeps them in eddy_catalog.errors.";
@@ -149,7 +150,7 @@ impl SinkDelivery {
     async fn retry(mut self) {
         // Dashboards show the counter before the first failure.
         self.failures().increment(0);
-        let mut wait = INITIAL_BACKOFF;
+        let mut backoff = BACKOFF;
         loop {
             let before = get(&self.stats.delivered);
             let mut options = self.options.clone();
@@ -161,7 +162,7 @@ impl SinkDelivery {
                     self.node.spec = options.borrow_and_update().clone();
                     self.options = options;
                     self.stats.clear_last_error();
-                    wait = INITIAL_BACKOFF;
+                    backoff.reset();
                     continue;
                 }
                 Err(error) = self.deliver() => error,
@@ -172,15 +173,14 @@ impl SinkDelivery {
                     .await
                     .is_err()
                 {
-                    clock::sleep(INITIAL_BACKOFF).await;
+                    clock::sleep(SHORTEST_PAUSE).await;
                 }
             }
             self.note_failure(error);
             if get(&self.stats.delivered) > before {
-                wait = INITIAL_BACKOFF;
+                backoff.reset();
             }
-            clock::sleep(wait).await;
-            wait = (wait * 2).min(MAX_BACKOFF);
+            backoff.pause().await;
         }
     }
 
@@ -462,7 +462,7 @@ impl SinkDelivery {
                 }
                 SinkWriteOutcome::RetryAfter(pause, error) => {
                     self.note_failure(error);
-                    clock::sleep(pause.max(INITIAL_BACKOFF)).await;
+                    clock::sleep(pause.max(SHORTEST_PAUSE)).await;
                     parts.push(changes);
                     continue;
                 }
@@ -569,7 +569,7 @@ impl SinkDelivery {
             if self.stats.handover.unrecorded() > 0 {
                 self.shard_registry.wake(self.relation.into());
             }
-            if let Some(Err(_)) = clock::timeout(INITIAL_BACKOFF, versions.changed()).await {
+            if let Some(Err(_)) = clock::timeout(SHORTEST_PAUSE, versions.changed()).await {
                 return std::future::pending().await;
             }
         }
@@ -692,7 +692,7 @@ async fn follow_columns(
                 .lock()
                 .get_or_insert(error.context("a new column is not delivered yet"));
         }
-        clock::sleep((INITIAL_BACKOFF + began.elapsed()) * 4).await;
+        clock::sleep((SHORTEST_PAUSE + began.elapsed()) * 4).await;
     }
 }
 

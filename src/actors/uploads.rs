@@ -6,6 +6,7 @@
 //! the object store is unavailable or full: that is no job's fault and is retried.
 
 use crate::shard_registry::ShardRegistry;
+use eddyline_env::backoff::Backoff;
 use eddyline_env::{clock, failpoint};
 use eddyline_types::{DomainId, Epoch, Error, ErrorKind, JobId, Result, TableId};
 use futures::StreamExt;
@@ -16,8 +17,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 /// Doubles after each failure.
-const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
-const MAX_BACKOFF: Duration = Duration::from_secs(5);
+const BACKOFF: Backoff = Backoff::from_millis(100, 5000);
 /// A longer upload is reported as stalled, so that meta pauses the sources and waits instead of
 /// rolling back.
 const STALL_THRESHOLD: Duration = Duration::from_secs(60);
@@ -119,7 +119,7 @@ async fn upload(
         (error.kind() == ErrorKind::Unavailable).then(|| {
             shard_registry.stalled(domain, attempt, error.clone());
             *last_error.lock() = Some(error.clone());
-            (INITIAL_BACKOFF * 2u32.saturating_pow(failures - 1)).min(MAX_BACKOFF)
+            BACKOFF.after(failures - 1)
         })
     };
     let result = {

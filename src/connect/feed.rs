@@ -15,6 +15,7 @@ use crate::{
 };
 use async_trait::async_trait;
 use bytes::Bytes;
+use eddyline_env::backoff::Backoff;
 use eddyline_env::{clock, spawn};
 use eddyline_formats::Datum;
 use eddyline_protocol::error_record::MAX_RECORDS_PER_EPOCH;
@@ -29,8 +30,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 
-const MIN_BACKOFF: Duration = Duration::from_millis(100);
-const MAX_BACKOFF: Duration = Duration::from_secs(3);
+const BACKOFF: Backoff = Backoff::from_millis(100, 3000);
 const IDLE_REPORT: Duration = Duration::from_secs(1);
 /// The time between checkpoints while a broker waits for acknowledgements.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(50);
@@ -174,12 +174,11 @@ pub(crate) trait MessageFeed: Send + 'static {
 }
 
 async fn keep_running(mut feed: Box<dyn MessageFeed>, out: FeedSender) {
-    let mut wait = MIN_BACKOFF;
+    let mut backoff = BACKOFF;
     loop {
         let began = clock::now();
         let Err(error) = feed.run(&out).await;
-        wait =
-            if began.elapsed() > MAX_BACKOFF { MIN_BACKOFF } else { (wait * 2).min(MAX_BACKOFF) };
+        let wait = backoff.after_run(began.elapsed());
         if out.send(Err(error)).await.is_err() {
             return;
         }

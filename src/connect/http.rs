@@ -12,18 +12,16 @@ use async_trait::async_trait;
 use eddyline_env::clock;
 use eddyline_formats::decoder::ChangeFormat;
 use eddyline_formats::message::{MessageEncoder, RowEncoder};
+use eddyline_objects::{HttpClient, HttpSettings};
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::connector::options::redacted;
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
-use reqwest::redirect::Policy;
 use ring::hmac;
 use std::time::Duration;
 
 /// How long a receiver may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The cap on `Retry-After`.
-pub(crate) const LONGEST_PAUSE: Duration = Duration::from_secs(3600);
 /// The pause after a sign of overload without `Retry-After`.
 const OVERLOAD_PAUSE: Duration = Duration::from_secs(2);
 
@@ -109,19 +107,13 @@ impl HttpSinkSpec {
 pub(crate) struct HttpWriter {
     spec: HttpSinkSpec,
     encoder: MessageEncoder,
-    client: reqwest::Client,
+    client: HttpClient,
     sink: SinkWriterParams,
 }
 
 impl HttpWriter {
     pub(crate) fn open(opening: SinkWriterParams) -> Result<Self> {
-        eddyline_objects::install_tls();
-        // A redirected POST would become a GET, whose success would look like a delivery.
-        let client = reqwest::Client::builder()
-            .timeout(TIMEOUT)
-            .redirect(Policy::none())
-            .build()
-            .map_err(|e| Error::internal(format!("no HTTP client: {e}")))?;
+        let client = HttpClient::new(HttpSettings::default())?;
         let spec = HttpSinkSpec::parse(&opening.spec)?;
         let encoder = MessageEncoder {
             format: spec.format,
@@ -135,8 +127,10 @@ impl HttpWriter {
 
     async fn post(&self, id: String, body: Vec<u8>) -> Result<SinkWriteOutcome> {
         let seconds = clock::unix_millis() / 1000;
-        let mut request =
-            self.client.post(&self.spec.url).header("content-type", "application/json");
+        let mut request = self
+            .client
+            .request(reqwest::Method::POST, &self.spec.url, TIMEOUT)
+            .header("content-type", "application/json");
         for (name, value) in &self.spec.headers {
             request = request.header(name, value);
         }
@@ -163,20 +157,13 @@ impl HttpWriter {
                 format!("{url} takes no request: {why}"),
             )
         };
-        let answer = request
-            .body(body)
-            .send()
-            .await
-            .map_err(|e| failed(crate::http_client::root_cause(&e.without_url())))?;
-        let error = failed(format!("it answers {}", answer.status()));
-        let pause = answer
-            .headers()
-            .get("retry-after")
-            .and_then(|value| retry_after(value.to_str().ok()?, clock::unix_millis()));
-        match (answer.status().as_u16(), pause) {
+        let answer = HttpClient::send(request.body(body), None).await;
+        let answer = answer.map_err(|failure| failed(failure.to_string()))?;
+        let error = failed(format!("it answers {}", answer.status));
+        match (answer.status.as_u16(), answer.retry_after()) {
             (200..300, _) => Ok(SinkWriteOutcome::All),
             (410, _) => Ok(SinkWriteOutcome::Stopped(error)),
-            (_, Some(pause)) => Ok(SinkWriteOutcome::RetryAfter(pause.min(LONGEST_PAUSE), error)),
+            (_, Some(pause)) => Ok(SinkWriteOutcome::RetryAfter(pause, error)),
             (429 | 502 | 504, None) => Ok(SinkWriteOutcome::RetryAfter(OVERLOAD_PAUSE, error)),
             // These statuses concern the body. Others, such as 401 and 404, would affect every row.
             (400 | 409 | 413 | 422, None) => Ok(SinkWriteOutcome::RejectedBatch(Error::user(
@@ -186,21 +173,6 @@ impl HttpWriter {
             (_, None) => Err(error),
         }
     }
-}
-
-/// Parses `Retry-After`: seconds or an HTTP date.
-pub(crate) fn retry_after(value: &str, now_ms: u64) -> Option<Duration> {
-    let until = || {
-        chrono::DateTime::parse_from_rfc2822(value)
-            .ok()
-            .map(|date| date.timestamp_millis().max(0) as u64)
-    };
-    value
-        .trim()
-        .parse()
-        .ok()
-        .map(Duration::from_secs)
-        .or_else(|| Some(Duration::from_millis(until()?.saturating_sub(now_ms))))
 }
 
 #[async_trait]
@@ -234,20 +206,5 @@ impl SinkWriter for HttpWriter {
             format!("{name}-{first}-{}", changes.end)
         };
         self.post(id, body).await
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn retry_after_is_seconds_or_a_date() {
-        assert_eq!(retry_after("6", 0), Some(Duration::from_secs(6)));
-        assert_eq!(
-            retry_after("Thu, 01 Jan 1970 00:01:00 GMT", 15_000),
-            Some(Duration::from_secs(45))
-        );
-        assert_eq!(retry_after("soon", 0), None);
     }
 }

@@ -1,18 +1,19 @@
 //! Schema registries that speak Confluent's HTTP protocol.
 
 use crate::access::{MAX_WHOLE_BYTES, too_large};
-use crate::http_client::root_cause;
 use crate::options::{OptionReader, invalid, url_list};
 use crate::tls::{TlsCertificates, TlsMode};
 use eddyline_env::clock;
 use eddyline_formats::SchemaSource;
 use eddyline_formats::avro::AvroSchema;
 use eddyline_formats::protobuf::ProtobufSchema;
+use eddyline_objects::{HttpClient, HttpFailure, HttpSettings};
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::connector::options::redacted;
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use reqwest::Method;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -117,40 +118,38 @@ impl SchemaRegistry {
         path: &[&str],
         body: Option<&Value>,
     ) -> Result<Option<Value>> {
-        eddyline_objects::install_tls();
         let mut url = reqwest::Url::parse(url).map_err(|e| self.unavailable(e))?;
         // A subject may hold slashes.
         url.path_segments_mut()
             .map_err(|()| self.unavailable("its URL has no path"))?
             .pop_if_empty()
             .extend(path);
-        let mut builder = reqwest::Client::builder().timeout(TIMEOUT);
-        if self.certificates != TlsCertificates::default() {
-            builder =
-                builder.tls_backend_preconfigured(self.certificates.config(TlsMode::VerifyFull)?);
-        }
-        let client = builder.build().map_err(|e| self.unavailable(e))?;
+        let has_own_tls = self.certificates != TlsCertificates::default();
+        let tls = has_own_tls.then(|| self.certificates.config(TlsMode::VerifyFull)).transpose()?;
+        let client = HttpClient::new(HttpSettings {
+            tls,
+            follows_redirects: true,
+            ..HttpSettings::default()
+        })?;
         let mut request = match &body {
             Some(body) => client
-                .post(url)
+                .request(Method::POST, url, TIMEOUT)
                 .header("content-type", "application/vnd.schemaregistry.v1+json")
                 .body(body.to_string()),
-            None => client.get(url),
+            None => client.request(Method::GET, url, TIMEOUT),
         };
         if let Some((user, password)) = &self.user {
             request = request.basic_auth(user, password.as_ref());
         }
-        let lost = |error: reqwest::Error| self.unavailable(root_cause(&error.without_url()));
-        let mut answer = request.send().await.map_err(lost)?;
-        let status = answer.status();
-        let mut bytes = Vec::new();
-        while let Some(piece) = answer.chunk().await.map_err(lost)? {
-            bytes.extend_from_slice(&piece);
-            if bytes.len() as u64 > MAX_WHOLE_BYTES {
+        let answer = match HttpClient::send(request, Some(MAX_WHOLE_BYTES as usize)).await {
+            Ok(answer) => answer,
+            Err(HttpFailure::TooLarge(_)) => {
                 return Err(too_large("a reply of the schema registry"));
             }
-        }
-        let found: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+            Err(failure) => return Err(self.unavailable(failure)),
+        };
+        let status = answer.status;
+        let found = answer.json();
         let why =
             found["message"].as_str().unwrap_or(status.canonical_reason().unwrap_or("an error"));
         match status.as_u16() {

@@ -4,6 +4,7 @@
 //! The rest of the program may not call the standard library's or tokio's versions (clippy.toml
 //! bans them), so that a simulation can put a virtual clock and a seed behind these functions.
 
+pub mod backoff;
 pub mod clock;
 pub mod failpoint;
 mod job_series;

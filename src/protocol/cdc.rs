@@ -71,7 +71,7 @@ impl ConnectorSpec {
 
     /// Whether it reads the log of a database.
     pub fn is_cdc(&self) -> bool {
-        [POSTGRES_CDC, MYSQL_CDC, MONGODB_CDC].contains(&self.connector.as_str())
+        self.source_kind() == Some(crate::connector::traits::SourceKind::Database)
     }
 }
 

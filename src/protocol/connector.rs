@@ -3,11 +3,13 @@
 
 pub mod options;
 pub mod scan;
+pub mod traits;
 mod urls;
 
 use crate::{ColumnDef, ConnectorSpec, Relation};
 use arrow::datatypes::DataType;
 use eddyline_types::ObjectId;
+use traits::{CONNECTOR_TRAITS, ConnectorTraits, SinkTarget, SourceKind, SubscriptionOptions};
 
 /// The connector of Apache Iceberg tables.
 pub const ICEBERG: &str = "iceberg";
@@ -35,36 +37,72 @@ impl ConnectorSpec {
         ))
     }
 
+    fn traits(&self) -> Option<&'static ConnectorTraits> {
+        CONNECTOR_TRAITS.iter().find(|traits| traits.name == self.connector)
+    }
+
+    /// `None` unless the connector can be a source.
+    pub fn source_kind(&self) -> Option<SourceKind> {
+        self.traits()?.source
+    }
+
+    /// `None` unless the connector can be a sink.
+    pub fn sink_target(&self) -> Option<SinkTarget> {
+        self.traits()?.sink
+    }
+
     /// Whether a sink writes into a table, here or in another database.
     pub fn writes_table(&self) -> bool {
-        ["postgres", "mysql", "jdbc", "clickhouse", ICEBERG, TABLE_SINK]
-            .contains(&self.connector.as_str())
+        matches!(self.sink_target(), Some(SinkTarget::Table | SinkTarget::NativeTable))
     }
 
     /// Whether a sink takes `type` in place of FORMAT, and upserts by default if it has a
     /// `primary_key`.
     pub fn has_native_format(&self) -> bool {
-        [ICEBERG, "clickhouse"].contains(&self.connector.as_str()) || self.writes_documents()
+        matches!(self.sink_target(), Some(SinkTarget::NativeTable | SinkTarget::Documents))
     }
 
     /// Whether a sink writes documents into a search engine.
     pub fn writes_documents(&self) -> bool {
-        ["opensearch", "elasticsearch"].contains(&self.connector.as_str())
+        self.sink_target() == Some(SinkTarget::Documents)
     }
 
-    /// Whether a source acknowledges its messages, after which the broker cannot deliver them
-    /// again.
+    /// Set if a source acknowledges its messages, after which the broker cannot deliver them again.
+    pub fn subscription_options(&self) -> Option<SubscriptionOptions> {
+        let policy = self.options.get("consumer.ack_policy");
+        let has_policy = policy.is_some_and(|policy| !policy.eq_ignore_ascii_case("none"));
+        match self.source_kind()? {
+            SourceKind::Queue { subscription } => Some(subscription),
+            SourceKind::Log { subscription, .. } => subscription.filter(|_| has_policy),
+            _ => None,
+        }
+    }
+
+    /// See [`ConnectorSpec::subscription_options`].
     pub fn acknowledges(&self) -> bool {
-        let has_policy = self
-            .options
-            .get("consumer.ack_policy")
-            .is_some_and(|policy| !policy.eq_ignore_ascii_case("none"));
-        self.connector == "mqtt" || self.connector == "nats" && has_policy
+        self.subscription_options().is_some()
+    }
+
+    /// Whether `(*)` can take the columns of a source from its data.
+    pub fn infers_columns(&self) -> bool {
+        use SourceKind::{Files, Log, Queue, Snapshots};
+        matches!(self.source_kind(), Some(Files | Log { .. } | Queue { .. } | Snapshots))
+    }
+
+    /// Whether a source has stored messages to catch up with.
+    pub fn has_backlog(&self) -> bool {
+        use SourceKind::{Files, Log, Snapshots};
+        matches!(self.source_kind(), Some(Files | Log { .. } | Snapshots))
+    }
+
+    /// Whether the readers of a partition on one node share their fetches.
+    pub fn shares_fetches(&self) -> bool {
+        matches!(self.source_kind(), Some(SourceKind::Log { shares_fetches: true, .. }))
     }
 
     /// Whether a source is a table with snapshots, which a query reads directly.
     pub fn has_snapshots(&self) -> bool {
-        self.connector == ICEBERG
+        self.source_kind() == Some(SourceKind::Snapshots)
     }
 
     /// Whether a source deletes by repeating whole rows with the weight -1, which needs no key.
@@ -76,12 +114,12 @@ impl ConnectorSpec {
 
     /// Whether rows arrive as requests, so that no shard reads them.
     pub fn is_pushed(&self) -> bool {
-        self.connector == "webhook"
+        self.source_kind() == Some(SourceKind::Requests)
     }
 
     /// Whether a sink only counts its rows, and needs no log.
     pub fn discards(&self) -> bool {
-        self.connector == "blackhole"
+        self.sink_target() == Some(SinkTarget::Nothing)
     }
 
     /// Columns that a change event may leave out as unchanged, with their positions: those whose

@@ -82,7 +82,7 @@ pub fn place(
                         // Readers of a source share their fetches if each partition is read on one
                         // node.
                         FragmentHead::Source { relation, spec, .. }
-                            if spec.connector == "kafka" && JobId::from(*relation) != job.id =>
+                            if spec.shares_fetches() && JobId::from(*relation) != job.id =>
                         {
                             nodes
                                 .iter()

@@ -48,7 +48,7 @@ const HOMES: &[(&str, &[&str])] = &[
     ("protox", &["formats"]),
     ("parquet", &["formats", "iceberg", "connect"]),
     ("rdkafka", &["connect"]),
-    ("reqwest", &["iceberg", "connect"]),
+    ("reqwest", &["objects", "iceberg", "connect"]),
     ("mysql_async", &["connect"]),
     ("ring", &["connect", "session"]),
     ("datafusion", &["expr", "sql", "serving", "operators"]),

@@ -1,20 +1,19 @@
-//! AWS identities, and calls of services that speak JSON. `signature` signs requests, and `glue` is
-//! the schema registry.
+//! AWS identities, and calls of services that speak JSON. `glue` is the schema registry.
 
 pub(crate) mod glue;
-pub(crate) mod signature;
 
 use crate::expiring::{CredentialCache, with_renewal_error};
-use crate::http_client::{HTTP_SCHEMES, ServiceClient, ServiceResponse};
+use crate::http_client::{HTTP_SCHEMES, ServiceClient};
 use crate::options::{self, OptionReader, invalid, refused};
 use crate::tls::TlsCertificates;
 use eddyline_env::clock;
 use eddyline_objects::AwsKeys;
+use eddyline_objects::AwsSignature;
+use eddyline_objects::HttpResponse;
 use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, Result};
 use reqwest::{Method, Url};
 use serde_json::Value;
-use signature::AwsSignature;
 use std::time::Duration;
 
 const REGION: &str = "aws.region";
@@ -166,7 +165,7 @@ impl AwsIdentity {
         };
         let reason = || {
             element("Message").map_or_else(
-                || format!("status {}", response.status),
+                || format!("status {}", response.status.as_u16()),
                 |message| first_line(&message).to_owned(),
             )
         };
@@ -219,24 +218,21 @@ impl AwsService {
         keys: &AwsKeys,
         headers: &[(&'static str, &str)],
         body: String,
-    ) -> Result<ServiceResponse> {
+    ) -> Result<HttpResponse> {
         let signature = AwsSignature::new(
             keys,
             &self.identity.region,
             &self.signing_name,
             clock::unix_millis(),
         );
-        let signed = signature.post_headers(&self.client.url, headers, body.as_bytes());
-        let request = signed
-            .into_iter()
-            .fold(self.client.request(Method::POST, &[], &[]), |request, (name, value)| {
-                request.header(name, value)
-            });
+        let signed =
+            signature.headers(&Method::POST, &self.client.url, headers, body.as_bytes())?;
+        let request = self.client.request(Method::POST, &[], &[]).headers(signed);
         self.client.send(request.body(body)).await
     }
 
     /// Calls an operation such as `AWSGlue.GetSchemaVersion` with JSON.
-    pub async fn call(&self, target: &str, body: String) -> Result<ServiceResponse, AwsException> {
+    pub async fn call(&self, target: &str, body: String) -> Result<HttpResponse, AwsException> {
         let headers = [("content-type", "application/x-amz-json-1.1"), ("x-amz-target", target)];
         let response = self.post(&self.identity.keys().await?, &headers, body).await?;
         if response.is_success() {
@@ -248,14 +244,29 @@ impl AwsService {
             .and_then(|name| name.rsplit('#').next())
             .unwrap_or_default()
             .to_owned();
-        let is_rejected = response.status == 403 || REJECTED_KEYS.contains(&name.as_str());
+        let is_rejected = response.status.as_u16() == 403 || REJECTED_KEYS.contains(&name.as_str());
         let renewal_error = if is_rejected { self.identity.invalidate_keys() } else { None };
         let message =
             first_line(found["message"].as_str().or(found["Message"].as_str()).unwrap_or_default());
         let reason = with_renewal_error(
-            format!("status {} {name} {message}", response.status).trim_end(),
+            format!("status {} {name} {message}", response.status.as_u16()).trim_end(),
             renewal_error,
         );
         Err(AwsException { error: self.client.error(reason), name })
     }
+}
+
+/// The OAUTHBEARER token of MSK, which is a presigned URL, and its expiry. It expires with its keys
+/// at the latest.
+pub(crate) fn msk_token(keys: &AwsKeys, region: &str, now_ms: u64) -> (String, u64) {
+    const SECONDS: u64 = 900;
+    let signature = AwsSignature::new(keys, region, "kafka-cluster", now_ms);
+    let url = signature.presigned(
+        &format!("kafka.{region}.amazonaws.com"),
+        "kafka-cluster:Connect",
+        SECONDS,
+    );
+    let token = eddyline_formats::to_base64_url(format!("{url}&User-Agent=eddyline").as_bytes());
+    let expiry = (now_ms / 1000 + SECONDS) * 1000;
+    (token, keys.expires_ms.map_or(expiry, |own| own.min(expiry)))
 }

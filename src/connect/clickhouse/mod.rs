@@ -8,7 +8,7 @@ mod row_binary;
 mod table;
 mod types;
 
-use crate::http_client::{HTTP_SCHEMES, ServiceClient, ServiceResponse};
+use crate::http_client::{HTTP_SCHEMES, ServiceClient};
 use crate::options::{self, OptionReader, refused};
 use crate::sink::{
     SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, is_upsert,
@@ -16,6 +16,7 @@ use crate::sink::{
 };
 use crate::tls::TlsCertificates;
 use async_trait::async_trait;
+use eddyline_objects::HttpResponse;
 use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, Result};
 use std::time::Duration;
@@ -99,7 +100,7 @@ fn quoted(text: &str, quote: char) -> String {
 }
 
 /// The code of a failed statement.
-fn exception_code(response: &ServiceResponse) -> Option<u32> {
+fn exception_code(response: &HttpResponse) -> Option<u32> {
     let stated = response
         .headers
         .get("x-clickhouse-exception-code")
@@ -126,7 +127,7 @@ impl ClickHouseClient {
     }
 
     /// `body` is a statement, and after a line break its data.
-    async fn send(&self, body: Vec<u8>, settings: &[(&str, &str)]) -> Result<ServiceResponse> {
+    async fn send(&self, body: Vec<u8>, settings: &[(&str, &str)]) -> Result<HttpResponse> {
         // Without the first, an error may follow status 200. With asynchronous inserts, a success
         // may not be durable.
         let settings = [&[("wait_end_of_query", "1"), ("async_insert", "0")], settings].concat();
@@ -144,14 +145,14 @@ impl ClickHouseClient {
             .await
     }
 
-    fn failure(&self, response: &ServiceResponse) -> Error {
+    fn failure(&self, response: &HttpResponse) -> Error {
         let body = String::from_utf8_lossy(&response.body);
         let message = body
             .find("Code: ")
             .or_else(|| body.find("Port "))
             .and_then(|start| body[start..].lines().next());
         self.http.error(message.map_or_else(
-            || format!("status {}", response.status),
+            || format!("status {}", response.status.as_u16()),
             |message| message.chars().take(600).collect(),
         ))
     }

@@ -2,17 +2,15 @@
 
 use crate::access::AccessPolicy;
 use bytes::Bytes;
-use eddyline_env::clock;
+use eddyline_env::backoff::Backoff;
 use eddyline_objects::ObjectStorage;
 use eddyline_types::{ErrorKind, Result};
 use std::future::Future;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
-const MIN_BACKOFF: Duration = Duration::from_millis(200);
-const MAX_BACKOFF: Duration = Duration::from_secs(10);
+const BACKOFF: Backoff = Backoff::from_millis(200, 10_000);
 
 /// A source's object store and its current outage, if any.
 #[derive(Clone)]
@@ -54,7 +52,7 @@ pub(crate) async fn retry_while_unavailable<T, F: Future<Output = Result<T>>>(
     what: &str,
     mut request: impl FnMut() -> F,
 ) -> Result<T> {
-    let mut pause = MIN_BACKOFF;
+    let mut backoff = BACKOFF;
     loop {
         let answer = request().await;
         *store.outage.lock() = answer.as_ref().err().map(|error| format!("{what}: {error}"));
@@ -64,8 +62,7 @@ pub(crate) async fn retry_while_unavailable<T, F: Future<Output = Result<T>>>(
                     error = crate::redact::for_log(&e),
                     "{what}: object store unavailable; retrying"
                 );
-                clock::sleep(pause).await;
-                pause = (pause * 2).min(MAX_BACKOFF);
+                backoff.pause().await;
             }
             answer => return answer,
         }

@@ -6,7 +6,7 @@
 //! do not do.
 
 use super::client::KafkaClientContext;
-use crate::aws::{AwsIdentity, signature};
+use crate::aws::{AwsIdentity, msk_token};
 use crate::expiring::{CredentialCache, ExpiringCredential};
 use crate::http_client::{HTTP_SCHEMES, ServiceClient};
 use crate::options::{self, OptionReader, invalid};
@@ -181,11 +181,9 @@ impl TokenIssuer {
         let issue = async {
             match self {
                 TokenIssuer::OAuth(client) => client.request().await,
-                TokenIssuer::Msk(identity) => Ok(signature::msk_token(
-                    &identity.keys().await?,
-                    &identity.region,
-                    clock::unix_millis(),
-                )),
+                TokenIssuer::Msk(identity) => {
+                    Ok(msk_token(&identity.keys().await?, &identity.region, clock::unix_millis()))
+                }
             }
         };
         TOKENS.get(format!("{self:?}"), Box::pin(issue)).await

@@ -6,9 +6,10 @@ pub(crate) mod sink;
 pub(crate) mod source;
 
 use crate::aws::{AwsException, AwsIdentity, AwsService};
-use crate::http_client::ServiceResponse;
 use crate::options::OptionReader;
+use eddyline_env::backoff::Backoff;
 use eddyline_env::{clock, random};
+use eddyline_objects::HttpResponse;
 use eddyline_types::{Error, Result, SqlState};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -24,7 +25,8 @@ const THROTTLED: [&str; 4] = [
 const ATTEMPTS: u32 = 7;
 
 async fn back_off(attempt: u32) {
-    clock::sleep(Duration::from_millis((100 + random::next_u64() % 50) << attempt)).await;
+    let jittered = Backoff::from_millis(100 + random::next_u64() % 50, 20_000);
+    clock::sleep(jittered.after(attempt)).await;
 }
 
 /// The options that sources and sinks share.
@@ -67,7 +69,7 @@ impl KinesisClient {
         &self,
         operation: &str,
         mut request: Value,
-    ) -> Result<ServiceResponse, AwsException> {
+    ) -> Result<HttpResponse, AwsException> {
         let is_arn = self.stream.starts_with("arn:");
         if request["NextToken"].is_null() && (is_arn || request["ShardIterator"].is_null()) {
             request[if is_arn { "StreamARN" } else { "StreamName" }] = self.stream.as_str().into();

@@ -1,17 +1,14 @@
 //! The options that all model calls have, and what an HTTP status says about a request.
 
 use crate::external::CallOutcome;
-use crate::http::{LONGEST_PAUSE, retry_after};
-use crate::http_client::root_cause;
 use crate::options::{OptionReader, invalid};
 use crate::redact::Redactor;
-use eddyline_env::clock;
 use eddyline_formats::convert::shown;
+use eddyline_objects::{HttpClient, HttpFailure, HttpResponse};
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use reqwest::Url;
 use reqwest::header::{HeaderMap, HeaderValue};
 use serde_json::{Value, json};
-use std::sync::OnceLock;
 use std::time::Duration;
 
 const DEFAULT_BASE: &str = "https://api.openai.com/v1";
@@ -25,16 +22,6 @@ pub(super) struct ModelEndpoint {
     pub interval: Duration,
     timeout: Duration,
     pub redactor: Redactor,
-}
-
-/// One pool of connections for all endpoints. A redirect would turn the request into a GET.
-fn client() -> Result<&'static reqwest::Client> {
-    static CLIENT: OnceLock<reqwest::Result<reqwest::Client>> = OnceLock::new();
-    let client = CLIENT.get_or_init(|| {
-        eddyline_objects::install_tls();
-        reqwest::Client::builder().redirect(reqwest::redirect::Policy::none()).build()
-    });
-    client.as_ref().map_err(|error| Error::internal(format!("no HTTP client: {error}")))
 }
 
 fn headers(options: &mut OptionReader<'_>) -> Result<HeaderMap> {
@@ -107,14 +94,6 @@ impl ModelEndpoint {
         shown(self.redactor.text(text).trim().as_bytes()).into_owned()
     }
 
-    fn lost(&self, error: reqwest::Error) -> Result<CallOutcome> {
-        // Some texts keep a model busy without end.
-        let may_be_the_text = error.is_timeout() && !error.is_connect();
-        let error =
-            self.unavailable(&format!("does not answer: {}", root_cause(&error.without_url())));
-        if may_be_the_text { Ok(CallOutcome::Failed(error)) } else { Err(error) }
-    }
-
     /// Sends a request. `read` gets the body of a successful response.
     pub async fn post(
         &self,
@@ -122,46 +101,38 @@ impl ModelEndpoint {
         max_bytes: usize,
         read: impl FnOnce(&[u8]) -> Result<CallOutcome>,
     ) -> Result<CallOutcome> {
-        let request = client()?
-            .post(self.url.clone())
+        let request = HttpClient::shared()?
+            .request(reqwest::Method::POST, self.url.clone(), self.timeout)
             .headers(self.headers.clone())
             .header("content-type", "application/json");
-        let mut response = match request.timeout(self.timeout).body(body).send().await {
-            Ok(response) => response,
-            Err(error) => return self.lost(error),
-        };
-        let mut bytes = Vec::new();
-        while bytes.len() <= max_bytes {
-            match response.chunk().await {
-                Ok(Some(piece)) => bytes.extend_from_slice(&piece),
-                Ok(None) if response.status().is_success() => return read(&bytes),
-                Ok(None) => return self.error_outcome(&response, &bytes),
-                Err(error) => return self.lost(error),
+        let no_answer = |reason: String| self.unavailable(&format!("does not answer: {reason}"));
+        match HttpClient::send(request.body(body), Some(max_bytes)).await {
+            Ok(response) if response.is_success() => read(&response.body),
+            Ok(response) => self.error_outcome(&response),
+            Err(HttpFailure::Lost(reason)) => Err(no_answer(reason)),
+            // Some texts keep a model busy without end.
+            Err(HttpFailure::TimedOut(reason)) => Ok(CallOutcome::Failed(no_answer(reason))),
+            Err(HttpFailure::TooLarge(_)) => {
+                Ok(CallOutcome::Failed(self.unavailable("sends a response that is too large")))
             }
         }
-        Ok(CallOutcome::Failed(self.unavailable("sends a response that is too large")))
     }
 
-    fn error_outcome(&self, response: &reqwest::Response, body: &[u8]) -> Result<CallOutcome> {
+    fn error_outcome(&self, response: &HttpResponse) -> Result<CallOutcome> {
+        let body = &response.body;
         let explained = serde_json::from_slice::<Value>(body)
             .ok()
             .and_then(|body| Some(body["error"]["message"].as_str()?.to_owned()));
         let said = explained.unwrap_or_else(|| String::from_utf8_lossy(body).into_owned());
-        let why = format!("answers {}: {}", response.status(), self.quoted(&said));
+        let why = format!("answers {}: {}", response.status, self.quoted(&said));
         let rejected = || {
             Ok(CallOutcome::Rejected(self.failure(ErrorKind::User, SqlState::DATA_EXCEPTION, &why)))
         };
-        let pause = response
-            .headers()
-            .get("retry-after")
-            .and_then(|value| retry_after(value.to_str().ok()?, clock::unix_millis()));
-        match (response.status().as_u16(), pause) {
+        match (response.status.as_u16(), response.retry_after()) {
             (400 | 413 | 422, _) => rejected(),
             // OpenAI's answer to a request that alone exceeds the tokens of a minute.
             (429, _) if said.contains("Request too large") => rejected(),
-            (_, Some(pause)) => {
-                Ok(CallOutcome::RetryAfter(pause.min(LONGEST_PAUSE), self.unavailable(&why)))
-            }
+            (_, Some(pause)) => Ok(CallOutcome::RetryAfter(pause, self.unavailable(&why))),
             // How Ollama, llama.cpp and TEI answer a text that their model cannot take, and a proxy
             // one that takes too long.
             (424 | 500 | 504, None) => Ok(CallOutcome::Failed(self.unavailable(&why))),

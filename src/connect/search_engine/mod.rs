@@ -5,7 +5,7 @@
 mod actions;
 mod mapping;
 
-use crate::http_client::{HTTP_SCHEMES, ServiceClient, ServiceResponse};
+use crate::http_client::{HTTP_SCHEMES, ServiceClient};
 use crate::options::{self, OptionReader, invalid, refused};
 use crate::sink::{
     SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, is_upsert,
@@ -15,6 +15,7 @@ use crate::tls::TlsCertificates;
 use actions::BulkAction;
 use async_trait::async_trait;
 use eddyline_env::clock;
+use eddyline_objects::HttpResponse;
 use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, Result};
 use reqwest::Method;
@@ -154,12 +155,7 @@ impl SearchClient {
         })
     }
 
-    async fn request(
-        &self,
-        method: Method,
-        path: &[&str],
-        body: Vec<u8>,
-    ) -> Result<ServiceResponse> {
+    async fn request(&self, method: Method, path: &[&str], body: Vec<u8>) -> Result<HttpResponse> {
         let is_bulk = path.last() == Some(&"_bulk");
         let request = self.http.request(
             method,
@@ -181,8 +177,8 @@ impl SearchClient {
             .await
     }
 
-    fn failure(&self, response: &ServiceResponse) -> Error {
-        let status = reqwest::StatusCode::from_u16(response.status).unwrap_or_default();
+    fn failure(&self, response: &HttpResponse) -> Error {
+        let status = response.status;
         self.http.error(format!("status {status} {}", reason(&response.json()["error"])).trim_end())
     }
 
@@ -247,7 +243,7 @@ pub(crate) async fn check_connection(sink: ConnectorSpec) -> Result<Vec<String>>
         None => {
             // 403 means that the login is right, and only lacks the privilege to monitor.
             let response = client.request(Method::GET, &[], Vec::new()).await?;
-            if response.json()["version"].is_null() && response.status != 403 {
+            if response.json()["version"].is_null() && response.status.as_u16() != 403 {
                 return Err(client.failure(&response));
             }
         }
@@ -275,22 +271,15 @@ impl SearchWriter {
     }
 
     /// Status 200 says nothing of the items.
-    fn outcome(
-        &self,
-        actions: &[BulkAction],
-        response: &ServiceResponse,
-    ) -> Result<SinkWriteOutcome> {
+    fn outcome(&self, actions: &[BulkAction], response: &HttpResponse) -> Result<SinkWriteOutcome> {
         let found = response.json();
         let Some(items) = found["items"]
             .as_array()
             .filter(|items| response.is_success() && items.len() == actions.len())
         else {
-            let asked = response.headers.get("retry-after").and_then(|value| {
-                crate::http::retry_after(value.to_str().ok()?, clock::unix_millis())
-            });
-            let pause = asked.unwrap_or(OVERLOAD_PAUSE).min(crate::http::LONGEST_PAUSE);
+            let pause = response.retry_after().unwrap_or(OVERLOAD_PAUSE);
             let error = self.client.failure(response);
-            return if response.status == 429 {
+            return if response.status.as_u16() == 429 {
                 Ok(SinkWriteOutcome::RetryAfter(pause, error))
             } else {
                 Err(error)
@@ -381,7 +370,7 @@ impl SinkWriter for SearchWriter {
             }
             let bytes = body.len();
             let response = self.client.request(Method::POST, &["_bulk"], body).await?;
-            match response.status {
+            match response.status.as_u16() {
                 413 if count > 1 => limit = bytes / 2,
                 413 => {
                     return Ok(SinkWriteOutcome::rejecting(vec![(

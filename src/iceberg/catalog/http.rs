@@ -4,11 +4,11 @@ use super::{RestSettings, conflict};
 use crate::invalid;
 use crate::io::MAX_METADATA_BYTES;
 use eddyline_env::clock::{self, Instant};
+use eddyline_objects::{HttpClient, HttpFailure};
 use eddyline_types::{Error, Result, SqlState};
 use parking_lot::Mutex;
-use reqwest::{Client, Request};
+use reqwest::{Method, RequestBuilder};
 use serde_json::Value;
-use std::sync::LazyLock;
 use std::time::Duration;
 
 const UNAUTHORIZED: SqlState = SqlState("28000");
@@ -16,14 +16,6 @@ const MAX_TOKEN_SECONDS: u64 = 3600;
 /// A shorter header value would match ordinary words.
 const MIN_SECRET_BYTES: usize = 6;
 const MAX_QUOTED_CHARACTERS: usize = 300;
-
-fn client() -> Result<&'static Client> {
-    static CLIENT: LazyLock<reqwest::Result<Client>> = LazyLock::new(|| {
-        eddyline_objects::install_tls();
-        Client::builder().user_agent("Eddyline").redirect(reqwest::redirect::Policy::none()).build()
-    });
-    CLIENT.as_ref().map_err(|error| Error::internal(format!("no HTTP client: {error}")))
-}
 
 pub(super) struct CatalogClient {
     pub settings: RestSettings,
@@ -53,15 +45,14 @@ impl CatalogClient {
         }
     }
 
-    async fn request(&self, path: &str, body: Option<&Value>) -> Result<Request> {
+    async fn request(&self, path: &str, body: Option<&Value>) -> Result<RequestBuilder> {
         let url = format!("{}/v1/{path}", self.settings.uri);
         let body = body.map(Value::to_string);
-        let mut request = match &body {
-            Some(body) => {
-                client()?.post(url).header("content-type", "application/json").body(body.clone())
-            }
-            None => client()?.get(url),
-        };
+        let method = if body.is_some() { Method::POST } else { Method::GET };
+        let mut request = HttpClient::shared()?.request(method, url, self.settings.timeout);
+        if let Some(body) = &body {
+            request = request.header("content-type", "application/json").body(body.clone());
+        }
         request = self
             .settings
             .headers
@@ -73,20 +64,18 @@ impl CatalogClient {
         if let Some(token) = self.token().await? {
             request = request.bearer_auth(token.trim());
         }
-        let mut request = request
-            .build()
+        let (client, request) = request.build_split();
+        let request = request
             .map_err(|_| invalid("the catalog's URI, token or headers are not valid in HTTP"))?;
-        if let Some(signer) = &self.settings.signer {
-            let signature = signer
-                .sign(
-                    request.method().as_str(),
-                    request.url().as_str(),
-                    body.unwrap_or_default().as_bytes(),
-                )
-                .await?;
-            request.headers_mut().extend(signature);
-        }
-        Ok(request)
+        let signature = match &self.settings.signer {
+            Some(signer) => {
+                signer
+                    .sign(request.method(), request.url(), body.unwrap_or_default().as_bytes())
+                    .await?
+            }
+            None => Default::default(),
+        };
+        Ok(RequestBuilder::from_parts(client, request).headers(signature))
     }
 
     /// The client credentials flow of OAuth 2.
@@ -116,17 +105,15 @@ impl CatalogClient {
             .unwrap_or_else(|| format!("{}/v1/oauth/tokens", self.settings.uri));
         let is_catalog = url.starts_with(&format!("{}/", self.settings.uri));
         let headers = self.settings.headers.iter().filter(|_| is_catalog);
-        let request = headers
-            .fold(client()?.post(url), |request, (name, value)| request.header(name, value))
+        let request = HttpClient::shared()?.request(Method::POST, url, self.settings.timeout);
+        let (client, request) = headers
+            .fold(request, |request, (name, value)| request.header(name, value))
             .header("content-type", "application/x-www-form-urlencoded")
             .body(form)
-            .build();
+            .build_split();
+        let request = request.map_err(|_| invalid("the token endpoint is not a URL"))?;
         let answer = match (
-            self.send(
-                request.map_err(|_| invalid("the token endpoint is not a URL"))?,
-                "the token endpoint",
-            )
-            .await,
+            self.send(RequestBuilder::from_parts(client, request), "the token endpoint").await,
             known,
         ) {
             (Ok(answer), _) => answer,
@@ -167,31 +154,17 @@ impl CatalogClient {
             .fold(text.to_owned(), |text, secret| text.replace(secret, "***"))
     }
 
-    async fn send(&self, mut request: Request, server: &str) -> Result<Value> {
-        let lost = |error: reqwest::Error| {
-            let error = error.without_url();
-            let cause = std::iter::successors(Some(&error as &dyn std::error::Error), |error| {
-                error.source()
+    async fn send(&self, request: RequestBuilder, server: &str) -> Result<Value> {
+        let response = HttpClient::send(request, Some(MAX_METADATA_BYTES as usize)).await;
+        let response = response.map_err(|failure| {
+            Error::unavailable(match failure {
+                HttpFailure::TooLarge(limit) => {
+                    format!("the response of {server} is larger than {} MiB", limit >> 20)
+                }
+                failure => format!("cannot reach {server}: {failure}"),
             })
-            .last();
-            Error::unavailable(format!(
-                "cannot reach {server}: {}",
-                cause.map(ToString::to_string).unwrap_or_default()
-            ))
-        };
-        *request.timeout_mut() = Some(self.settings.timeout);
-        let mut response = client()?.execute(request).await.map_err(lost)?;
-        let mut bytes = Vec::new();
-        while let Some(chunk) = response.chunk().await.map_err(lost)? {
-            bytes.extend_from_slice(&chunk);
-            if bytes.len() as u64 > MAX_METADATA_BYTES {
-                return Err(Error::unavailable(format!(
-                    "the response of {server} is larger than {} MiB",
-                    MAX_METADATA_BYTES >> 20
-                )));
-            }
-        }
-        let json: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+        })?;
+        let json = response.json();
         let reason = [
             &json["error"]["message"],
             &json["message"],
@@ -200,13 +173,13 @@ impl CatalogClient {
         ]
         .into_iter()
         .find_map(Value::as_str);
-        let mut message = format!("{server} has answered {}", response.status());
+        let mut message = format!("{server} has answered {}", response.status);
         if let Some(reason) = reason {
             message.extend(
                 ": ".chars().chain(self.redacted(reason).chars().take(MAX_QUOTED_CHARACTERS)),
             );
         }
-        Err(match response.status().as_u16() {
+        Err(match response.status.as_u16() {
             200..300 if json.is_object() => return Ok(json),
             200..300 => Error::unavailable(format!("{message}, but not in JSON")),
             401 | 419 => Error::user(UNAUTHORIZED, message),

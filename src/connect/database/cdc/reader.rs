@@ -22,6 +22,7 @@ use crate::database::mongodb::documents;
 use crate::database::{OwnedTask, TableName};
 use crate::{Offsets, SourceBatch, SourceReader};
 use async_trait::async_trait;
+use eddyline_env::backoff::Backoff;
 use eddyline_env::{clock, spawn};
 use eddyline_protocol::Relation;
 use eddyline_protocol::cdc::{LOG_SPLIT, table_split};
@@ -37,8 +38,7 @@ use tokio::sync::mpsc;
 pub(super) const TICK: Duration = Duration::from_millis(250);
 /// The minimum interval between stored positions while idle: each costs a checkpoint.
 const IDLE_PROGRESS: Duration = Duration::from_secs(2);
-const MIN_BACKOFF: Duration = Duration::from_millis(100);
-const MAX_BACKOFF: Duration = Duration::from_secs(5);
+const BACKOFF: Backoff = Backoff::from_millis(100, 5000);
 pub(super) const SHORT_WAIT: Duration = Duration::from_millis(20);
 const MEMORY_WAIT: Duration = Duration::from_millis(500);
 const BATCHES_AHEAD: usize = 8;
@@ -200,18 +200,14 @@ impl<D: CdcDatabase> Drop for CdcReader<D> {
 
 impl<D: CdcDatabase> CdcReader<D> {
     async fn run(mut self) {
-        let mut wait = MIN_BACKOFF;
+        let mut backoff = BACKOFF;
         let failure = loop {
             let began = clock::now();
             let Err(error) = self.follow().await;
             if self.outbox.is_inside() || error.kind() == ErrorKind::Cancelled {
                 break error;
             }
-            wait = if began.elapsed() > MAX_BACKOFF {
-                MIN_BACKOFF
-            } else {
-                (wait * 2).min(MAX_BACKOFF)
-            };
+            let wait = backoff.after_run(began.elapsed());
             if let Err(error) = self.recover(error, wait).await {
                 break error;
             }

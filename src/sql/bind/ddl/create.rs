@@ -172,8 +172,7 @@ pub(crate) fn bind_relation(binder: &Binder<'_>, tree: &CreateTree) -> Result<Bo
     }
     if tree.without_columns.is_some() {
         let spec = connector(binder, tree)?.ok_or_else(no_connector)?;
-        if ["kafka", "nats", "mqtt", "kinesis", "file", "s3", "gcs", "azblob", "iceberg"]
-            .contains(&spec.connector.as_str())
+        if spec.infers_columns()
             || spec.encode_options.keys().any(|name| name.starts_with("schema."))
         {
             return Ok(BoundStatement::FindColumns {
