@@ -310,7 +310,7 @@ impl SourceInput {
     /// Opens the reader.
     pub async fn start(&mut self) -> Result<()> {
         self.stats.times.lock().blocked_since.get_or_insert_with(clock::unix_millis);
-        if eddyline_connect::has_backlog(&self.opening.spec) || self.is_cdc() {
+        if eddyline_protocol::ConnectorSpec::has_backlog(&self.opening.spec) || self.is_cdc() {
             // Only the first batch tells how much is unread.
             self.stats.times.lock().unread_since.get_or_insert_with(clock::unix_millis);
         }
@@ -383,8 +383,8 @@ impl SourceInput {
 
     /// Limits the rows per second until the reader has caught up.
     pub fn throttle_backlog(&mut self, rate: impl Fn() -> Option<f64> + Send + Sync + 'static) {
-        self.backlog =
-            eddyline_connect::has_backlog(&self.opening.spec).then(|| BacklogThrottle::new(rate));
+        self.backlog = eddyline_protocol::ConnectorSpec::has_backlog(&self.opening.spec)
+            .then(|| BacklogThrottle::new(rate));
     }
 
     /// Counts a batch against that limit.

@@ -85,7 +85,6 @@ pub(super) fn open_source(
             count,
             offsets,
             defaults: Default::default(),
-            capture,
             checkpoints: spec.acknowledges().then(|| cdc_host(frontend.clone(), relation) as _),
             name: String::new(),
             access: access.clone(),
@@ -111,10 +110,11 @@ pub(super) fn open_source(
                     &source.schema_name,
                     &spec.columns,
                 );
-                Ok(redactor.reader(eddyline_connect::open(
-                    &spec,
-                    ReaderStart { access, name, defaults, ..start.clone() },
-                )))
+                let start = ReaderStart { access, name, defaults, ..start.clone() };
+                Ok(redactor.reader(match &capture {
+                    Some(context) => eddyline_connect::cdc::open(&spec, start, context.clone()),
+                    None => eddyline_connect::open(&spec, start),
+                }))
             })
         })
     })

@@ -5,9 +5,9 @@
 
 /// The files that show or copy a hint.
 const SHOW_HINTS: &[&str] = &[
-    "src/connect/database/cdc/evolution.rs",
+    "src/connect/connectors/database/cdc/evolution.rs",
     "src/connect/lib.rs",
-    "src/connect/redact.rs",
+    "src/connect/common/redact.rs",
     "src/formats/convert/column.rs",
     "src/http/failure.rs",
     "src/node/mod.rs",
@@ -19,11 +19,11 @@ const SHOW_HINTS: &[&str] = &[
 
 /// The files that search messages, and whose messages they are.
 const FOREIGN_ERRORS: &[(&str, &str)] = &[
-    ("src/connect/clickhouse/mod.rs", "ClickHouse"),
-    ("src/connect/database/mongodb/client.rs", "MongoDB"),
-    ("src/connect/database/mysql/client.rs", "MySQL"),
-    ("src/connect/database/sink/references.rs", "PostgreSQL and MySQL"),
-    ("src/connect/kafka/client.rs", "librdkafka"),
+    ("src/connect/connectors/clickhouse/mod.rs", "ClickHouse"),
+    ("src/connect/connectors/database/mongodb/client.rs", "MongoDB"),
+    ("src/connect/connectors/database/mysql/client.rs", "MySQL"),
+    ("src/connect/connectors/database/sink/references.rs", "PostgreSQL and MySQL"),
+    ("src/connect/connectors/kafka/client.rs", "librdkafka"),
     ("src/expr/errors.rs", "DataFusion and Arrow"),
     ("src/objects/failure.rs", "opendal"),
     ("src/sql/parse/text.rs", "sqlparser"),

@@ -3,9 +3,9 @@
 
 use super::answer_type::AnswerType;
 use super::endpoint::{ModelEndpoint, bounded};
-use crate::external::{CallBudget, CallOutcome, ExternalFunction};
+use crate::common::redact::Redactor;
+use crate::models::external::{CallBudget, CallOutcome, ExternalFunction};
 use crate::options::{OptionReader, invalid};
-use crate::redact::Redactor;
 use arrow::array::{ArrayRef, AsArray, StringArray};
 use async_trait::async_trait;
 use eddyline_protocol::{ColumnDef, ConnectorSpec};

@@ -1,9 +1,9 @@
 //! `POST /embeddings`: a vector for each of several texts.
 
 use super::endpoint::{ModelEndpoint, bounded};
-use crate::external::{CallOutcome, ExternalFunction};
+use crate::common::redact::Redactor;
+use crate::models::external::{CallOutcome, ExternalFunction};
 use crate::options::OptionReader;
-use crate::redact::Redactor;
 use arrow::array::{ArrayRef, AsArray, StringArray};
 use async_trait::async_trait;
 use eddyline_protocol::ConnectorSpec;

@@ -1,8 +1,8 @@
 //! The options that all model calls have, and what an HTTP status says about a request.
 
-use crate::external::CallOutcome;
+use crate::common::redact::Redactor;
+use crate::models::external::CallOutcome;
 use crate::options::{OptionReader, invalid};
-use crate::redact::Redactor;
 use eddyline_formats::convert::shown;
 use eddyline_objects::{HttpClient, HttpFailure, HttpResponse};
 use eddyline_types::{Error, ErrorKind, Result, SqlState};

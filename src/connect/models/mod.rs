@@ -7,9 +7,10 @@ mod answer_type;
 mod chat;
 mod embeddings;
 mod endpoint;
+pub(crate) mod external;
 
-use crate::external::ExternalFunction;
-use crate::redact::Redactor;
+use crate::common::redact::Redactor;
+use crate::models::external::ExternalFunction;
 use eddyline_protocol::ConnectorSpec;
 use eddyline_types::Result;
 use std::sync::Arc;

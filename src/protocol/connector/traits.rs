@@ -76,11 +76,10 @@ const NATS: SourceKind = SourceKind::Log {
     subscription: Some(&["consumer.durable_name", "stream", "server_url"]),
 };
 
-/// In the order of their names.
 pub const CONNECTOR_TRAITS: &[ConnectorTraits] = &[
+    row(CDC_TABLE, Some(SourceKind::CapturedTable), None),
     row("azblob", Some(SourceKind::Files), Some(SinkTarget::Files)),
     row("blackhole", None, Some(SinkTarget::Nothing)),
-    row(CDC_TABLE, Some(SourceKind::CapturedTable), None),
     row("clickhouse", None, Some(SinkTarget::NativeTable)),
     row("datagen", Some(SourceKind::Generator), None),
     row("elasticsearch", None, Some(SinkTarget::Documents)),

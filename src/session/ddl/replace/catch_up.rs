@@ -4,7 +4,7 @@ use crate::frontend::Frontend;
 use crate::outcome::Notice;
 use crate::session::Session;
 use crate::write::commit;
-use eddyline_connect::{has_backlog, is_paused, offset_position};
+use eddyline_connect::{is_paused, offset_position};
 use eddyline_env::clock;
 use eddyline_protocol::OperatorKind;
 use eddyline_protocol::catalog::CatalogChange;
@@ -34,7 +34,9 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// The sources of a plan that have stored messages.
 fn sources(graph: &FragmentGraph) -> impl Iterator<Item = (ObjectId, &ConnectorSpec)> {
     graph.fragments.iter().filter_map(|fragment| match &fragment.head {
-        FragmentHead::Source { relation, spec, .. } if has_backlog(spec) => Some((*relation, spec)),
+        FragmentHead::Source { relation, spec, .. } if spec.has_backlog() => {
+            Some((*relation, spec))
+        }
         _ => None,
     })
 }

@@ -1,0 +1,252 @@
+//! Statements in the binary log: which tables they may have changed.
+//!
+//! Only ALTER TABLE is parsed. Any other that is not known to be harmless triggers a new snapshot
+//! of every table whose name it contains.
+
+use super::alter;
+use crate::connectors::database::TableName;
+use crate::connectors::database::cdc::contract::{
+    LoggedStatement, TableInvalidation, UpstreamTable,
+};
+
+/// A word, a quoted identifier, a string, or one other character.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct BinlogToken {
+    pub text: String,
+    pub quote: Option<char>,
+}
+
+impl BinlogToken {
+    /// In upper case; empty if it is quoted.
+    pub fn word(&self) -> String {
+        if self.quote.is_some() { String::new() } else { self.text.to_ascii_uppercase() }
+    }
+}
+
+/// What a statement does.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum StatementEffect {
+    Begin,
+    Commit,
+    /// Changes before it in its transaction may be undone.
+    Rollback,
+    Truncate(TableName),
+    Nothing,
+    /// See [`BinlogStatement::names`].
+    Unknown,
+}
+
+/// A statement with the database that it ran in.
+pub(super) struct BinlogStatement {
+    tokens: Vec<BinlogToken>,
+    database: String,
+    pub is_mariadb: bool,
+}
+
+fn unescape(escaped: char) -> char {
+    match escaped {
+        'n' => '\n',
+        'r' => '\r',
+        't' => '\t',
+        other => other,
+    }
+}
+
+fn tokens(mut rest: &str) -> Vec<BinlogToken> {
+    let mut tokens = Vec::new();
+    let after = |rest: &str, end: &str| rest.find(end).map_or(rest.len(), |at| at + end.len());
+    while let Some(c) = rest.chars().next() {
+        let is_word = |c: char| c.is_alphanumeric() || matches!(c, '_' | '$') || !c.is_ascii();
+        let length = match c {
+            // MySQL executes the contents of these comments.
+            '/' if rest.starts_with("/*!") => {
+                3 + rest[3..].bytes().take_while(u8::is_ascii_digit).count()
+            }
+            '/' if rest.starts_with("/*M!") => {
+                4 + rest[4..].bytes().take_while(u8::is_ascii_digit).count()
+            }
+            '*' if rest.starts_with("*/") => 2,
+            '/' if rest.starts_with("/*") => after(rest, "*/"),
+            '-' if rest.starts_with("-- ") => after(rest, "\n"),
+            '#' => after(rest, "\n"),
+            '`' | '"' | '\'' => {
+                let (mut text, mut chars) = (String::new(), rest[1..].chars());
+                while let Some(next) = chars.next().filter(|next| {
+                    *next != c || chars.as_str().starts_with(c) && chars.next().is_some()
+                }) {
+                    text.extend(if next == '\\' && c != '`' {
+                        chars.next().map(unescape)
+                    } else {
+                        Some(next)
+                    });
+                }
+                tokens.push(BinlogToken { text, quote: Some(c) });
+                rest.len() - chars.as_str().len()
+            }
+            c if c.is_whitespace() => c.len_utf8(),
+            c => {
+                let length =
+                    if is_word(c) { rest.find(|c| !is_word(c)).unwrap_or(rest.len()) } else { 1 };
+                tokens.push(BinlogToken { text: rest[..length].to_owned(), quote: None });
+                length
+            }
+        };
+        rest = &rest[length..];
+    }
+    tokens
+}
+
+impl BinlogStatement {
+    pub fn new(text: &str, database: &str) -> Self {
+        let mut statement = BinlogStatement {
+            tokens: tokens(text),
+            database: database.to_owned(),
+            is_mariadb: false,
+        };
+        if statement.word(0) == "SET" && statement.word(1) == "STATEMENT" {
+            let end = statement.tokens.iter().position(|token| token.word() == "FOR").unwrap_or(0);
+            statement.tokens.drain(..=end);
+        }
+        statement
+    }
+
+    pub fn word(&self, at: usize) -> String {
+        self.tokens.get(at).map(BinlogToken::word).unwrap_or_default()
+    }
+
+    /// Whether it begins a multi-statement transaction.
+    pub fn opens(&self) -> bool {
+        let count = self.tokens.len();
+        self.effect() == StatementEffect::Begin
+            || count > 2 && self.word(count - 2) == "START" && self.word(count - 1) == "TRANSACTION"
+    }
+
+    pub fn effect(&self) -> StatementEffect {
+        match (self.word(0).as_str(), self.word(1).as_str()) {
+            ("BEGIN", _) | ("XA", "START") => StatementEffect::Begin,
+            ("COMMIT", _) | ("ROLLBACK", "") => StatementEffect::Commit,
+            ("ROLLBACK", _) => StatementEffect::Rollback,
+            ("TRUNCATE", second) => {
+                let names: Vec<&str> = self
+                    .tokens
+                    .iter()
+                    .skip(if second == "TABLE" { 2 } else { 1 })
+                    .map(|token| token.text.as_str())
+                    .collect();
+                match names[..] {
+                    [schema, ".", name, ..] => StatementEffect::Truncate(TableName {
+                        schema: schema.into(),
+                        name: name.into(),
+                    }),
+                    [name, ..] => StatementEffect::Truncate(TableName {
+                        schema: self.database.clone(),
+                        name: name.into(),
+                    }),
+                    [] => StatementEffect::Unknown,
+                }
+            }
+            (
+                "SAVEPOINT" | "RELEASE" | "XA" | "ANALYZE" | "OPTIMIZE" | "FLUSH" | "GRANT"
+                | "REVOKE" | "SET",
+                _,
+            ) => StatementEffect::Nothing,
+            ("CREATE", "OR")
+                if ["TABLE", "DATABASE", "SCHEMA"].contains(&self.word(3).as_str()) =>
+            {
+                StatementEffect::Unknown
+            }
+            // Views, triggers, routines, users and indexes change no rows, and a new table has
+            // none.
+            ("CREATE", _) | ("DROP", "INDEX" | "VIEW" | "TRIGGER" | "USER") => {
+                StatementEffect::Nothing
+            }
+            _ => StatementEffect::Unknown,
+        }
+    }
+
+    /// The table of an ALTER TABLE, and the tokens after it.
+    fn altered(&self) -> Option<(TableName, &[BinlogToken])> {
+        let start = (1..4).find(|at| self.word(0) == "ALTER" && self.word(*at) == "TABLE")? + 1;
+        match &self.tokens[start
+            + if self.word(start) == "IF" && self.word(start + 1) == "EXISTS" { 2 } else { 0 }..]
+        {
+            [schema, dot, name, rest @ ..] if dot.word() == "." => {
+                Some((TableName { schema: schema.text.clone(), name: name.text.clone() }, rest))
+            }
+            [name, rest @ ..] => {
+                Some((TableName { schema: self.database.clone(), name: name.text.clone() }, rest))
+            }
+            [] => None,
+        }
+    }
+}
+
+impl LoggedStatement for BinlogStatement {
+    fn is_dml(&self) -> bool {
+        ["INSERT", "UPDATE", "DELETE", "REPLACE", "LOAD", "WITH", "SELECT", "DO"]
+            .contains(&self.word(0).as_str())
+    }
+
+    fn apply(&self, table: &mut UpstreamTable) -> Option<TableInvalidation> {
+        match self.altered() {
+            _ if self.is_dml() => Some(TableInvalidation::Changed(
+                "a change that was logged as a statement (binlog_format)",
+            )),
+            Some((name, clauses))
+                if name == table.name && self.word(1) != "IGNORE" && self.word(2) != "IGNORE" =>
+            {
+                alter::apply(table, clauses, self.is_mariadb)
+            }
+            // Another table refers to it, or has a column of its name.
+            Some((name, clauses))
+                if name.to_string().to_lowercase() != table.name.to_string().to_lowercase()
+                    && !alter::moves_rows(clauses) =>
+            {
+                None
+            }
+            _ => Some(TableInvalidation::Altered { is_understood: false }),
+        }
+    }
+
+    /// Dropping a database names its tables.
+    fn names(&self, table: &TableName) -> bool {
+        let is = |at: usize, name: &str| {
+            self.tokens.get(at).is_some_and(|token| {
+                token.quote != Some('\'') && token.text.to_lowercase() == name.to_lowercase()
+            })
+        };
+        if self.word(0) == "DROP" && matches!(self.word(1).as_str(), "DATABASE" | "SCHEMA") {
+            return is(self.tokens.len() - 1, &table.schema);
+        }
+        (0..self.tokens.len()).filter(|at| is(*at, &table.name)).any(|at| {
+            match at.checked_sub(2).filter(|_| is(at - 1, ".")) {
+                Some(schema) => is(schema, &table.schema),
+                None => self.database.eq_ignore_ascii_case(&table.schema),
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn statements_name_their_tables_however_they_are_written() {
+        let table = TableName { schema: "shop".into(), name: "or`ders".into() };
+        let names = |text: &str, database: &str| BinlogStatement::new(text, database).names(&table);
+        assert!(
+            names("/* gh-ost */ RENAME TABLE x TO `shop` . `or``ders`", "other")
+                && names("/*!40000 alter table `OR``DERS` force */", "shop")
+        );
+        assert!(names("DROP DATABASE IF EXISTS shop", ""));
+        assert!(
+            !names("ALTER TABLE `or``ders` FORCE", "other")
+                && !names("ALTER TABLE x COMMENT 'it\\'s `or``ders`' -- `or``ders`", "shop")
+        );
+        assert_eq!(
+            BinlogStatement::new("truncate shop.`or``ders` /* c */", "").effect(),
+            StatementEffect::Truncate(table.clone())
+        );
+    }
+}

@@ -1,0 +1,365 @@
+//! Writes a batch of changes, in an order that the target's foreign keys accept, and without
+//! merging keys.
+
+use super::spellings::{KeySpelling, SpellingCheck};
+use super::statements::SinkSqlBuilder;
+use super::{DatabaseWriter, rejects_row};
+use crate::SinkChanges;
+use crate::connectors::database::first;
+use arrow::array::Array;
+use arrow::datatypes::DataType;
+use eddyline_protocol::plan::change;
+use eddyline_types::numeric::NUMERIC;
+use eddyline_types::value_text::TextColumn;
+use eddyline_types::{Error, Result, SqlState};
+use std::collections::{HashMap, HashSet};
+
+/// A statement ends with the row that makes it this long. MySQL's smallest default for
+/// `max_allowed_packet` is 4 MiB.
+const STATEMENT_BYTES: usize = 512 << 10;
+/// The same where PostgreSQL checks rows against each other at the end of a statement.
+const LONG_STATEMENT_BYTES: usize = 16 << 20;
+
+/// The last change of a key in a batch.
+#[derive(Clone)]
+pub(super) struct RowChange {
+    /// Its position in the batch.
+    index: usize,
+    /// Tuples of SQL constants. `values` is `None` for a delete.
+    key: String,
+    values: Option<String>,
+    /// For each self-referencing foreign key, the referencing and the referenced values.
+    references: Vec<[String; 2]>,
+    pub spelling: KeySpelling,
+}
+
+impl RowChange {
+    pub fn is_upsert(&self) -> bool {
+        self.values.is_some()
+    }
+}
+
+pub(super) fn merged_key(sql: &SinkSqlBuilder) -> Error {
+    let columns = sql.key(|at| sql.name(at));
+    let message = format!(
+        "its key would be rounded, or merged with another; give {columns} a binary collation or a \
+         wider type at the target"
+    );
+    Error::user(SqlState::UNIQUE_VIOLATION, message)
+}
+
+impl SinkSqlBuilder {
+    /// The upserts, each after those that it references, and then the deletes.
+    pub fn row_changes(&self, changes: &SinkChanges) -> Vec<RowChange> {
+        let texts: Vec<TextColumn> =
+            changes.rows.columns().iter().map(|column| TextColumn::new(column.as_ref())).collect();
+        let all = Vec::from_iter(0..texts.len());
+        let mut seen = HashSet::new();
+        let mut rows = Vec::new();
+        for index in (0..changes.kinds.len())
+            .rev()
+            .filter(|row| changes.kinds.value(*row) != change::SKIPPED)
+        {
+            let value = |at: usize| match changes.rows.column(at) {
+                column if column.is_null(index) => "NULL".to_owned(),
+                _ if self.rules.float_keys.contains(&at) => {
+                    format!(
+                        "'{:e}'",
+                        f64::from(texts[at].text(index).trim().parse().unwrap_or(f32::NAN))
+                    )
+                }
+                _ if self.rules.converted_keys.get(&at) == Some(&DataType::Utf8) => {
+                    self.options.dialect.literal(texts[at].text(index).trim_end_matches(' '))
+                }
+                // MySQL would compare a string with the text of a TIME.
+                _ if !self.is_postgres()
+                    && matches!(
+                        self.rules.converted_keys.get(&at),
+                        Some(DataType::Interval(_))
+                    ) =>
+                {
+                    format!(
+                        "CAST({} AS TIME(6))",
+                        self.options.dialect.literal(&texts[at].text(index))
+                    )
+                }
+                column => self.constant(column.data_type(), &texts[at].text(index)),
+            };
+            let tuple =
+                |columns: &Vec<usize>| format!("({})", Self::list(columns.iter().copied(), value));
+            let key_value = |at: usize| match changes.rows.column(at) {
+                // 1.0 and 1.00 are one key.
+                column
+                    if *column.data_type() == NUMERIC
+                        && column.is_valid(index)
+                        && self.rules.converted_keys.get(&at) != Some(&DataType::Utf8) =>
+                {
+                    let text = texts[at].text(index);
+                    if text.contains('.') && text.ends_with('0') {
+                        self.constant(&NUMERIC, text.trim_end_matches('0').trim_end_matches('.'))
+                    } else {
+                        value(at)
+                    }
+                }
+                _ => value(at),
+            };
+            let (key, identity) =
+                (tuple(&self.options.key), Self::list(self.options.key.iter().copied(), key_value));
+            let spelling = self.spelling(&texts, index);
+            // MariaDB would compare it as 0.
+            let is_void = || {
+                changes.kinds.value(index) == change::DELETE
+                    && !self.is_postgres()
+                    && self.has_invalid_number(&texts, index)
+            };
+            if self.options.key.is_empty() || seen.insert((identity, spelling)) && !is_void() {
+                let values = (changes.kinds.value(index) != change::DELETE).then(|| tuple(&all));
+                let references = self
+                    .rules
+                    .self_references
+                    .iter()
+                    .map(|sides| sides.each_ref().map(tuple))
+                    .collect();
+                rows.push(RowChange { index, key, values, references, spelling });
+            }
+        }
+        let (upserts, deletes): (Vec<_>, Vec<_>) =
+            rows.into_iter().rev().partition(RowChange::is_upsert);
+        parents_first(upserts).chain(deletes).collect()
+    }
+
+    /// The rows with a NULL in their key.
+    pub fn null_keys(&self, changes: &SinkChanges) -> Vec<(usize, Error)> {
+        let check = |row: usize| {
+            let at = self.options.key.iter().find(|at| changes.rows.column(**at).is_null(row))?;
+            Some((
+                row,
+                Error::user(
+                    SqlState::NOT_NULL_VIOLATION,
+                    format!("column \"{}\" of primary_key is NULL", self.columns[*at].name),
+                ),
+            ))
+        };
+        (0..changes.kinds.len())
+            .filter(|row| changes.kinds.value(*row) != change::SKIPPED)
+            .filter_map(check)
+            .collect()
+    }
+
+    /// Splits rows into those of one statement each.
+    pub fn statements_of<'a>(&self, rows: &'a [RowChange]) -> Vec<&'a [RowChange]> {
+        let limit = if self.is_postgres() && !self.rules.self_references.is_empty() {
+            LONG_STATEMENT_BYTES
+        } else {
+            STATEMENT_BYTES
+        };
+        let mut bytes = 0;
+        let is_last = |row: &RowChange| {
+            bytes = if bytes < limit { bytes } else { 0 }
+                + row.values.as_ref().unwrap_or(&row.key).len();
+            bytes >= limit
+        };
+        rows.split_inclusive(is_last).collect()
+    }
+
+    /// The condition for the target's rows that have exactly these keys.
+    pub fn has_keys(&self, rows: &[RowChange]) -> String {
+        let keys = rows.iter().map(|row| row.key.as_str()).collect::<Vec<_>>().join(",");
+        let condition = |is_exact: bool| {
+            let columns = |of: &str| {
+                self.key(|at| match self.rules.inexact_keys.get(&at).filter(|_| is_exact) {
+                    Some([before, after]) => format!("{before}{of}.{}{after}", self.name(at)),
+                    None => format!("{of}.{}", self.name(at)),
+                })
+            };
+            // In PostgreSQL a first row of NULLs gives the constants their types.
+            let types = if self.is_postgres() {
+                format!("VALUES ({}),", columns(&format!("(NULL::{})", self.target())))
+            } else {
+                String::new()
+            };
+            format!("({}) IN ({types}{keys})", columns(&self.target()))
+        };
+        if self.rules.inexact_keys.is_empty() {
+            condition(false)
+        } else {
+            format!("{} AND {}", condition(false), condition(true))
+        }
+    }
+
+    /// Deletes those of the rows that no row references. In PostgreSQL it returns their number.
+    fn delete_leaves(&self, rows: &[RowChange]) -> String {
+        let target = self.target();
+        let mut joins = String::new();
+        let mut condition = self.has_keys(rows);
+        for (number, [from, to]) in self.rules.self_references.iter().enumerate() {
+            let side = |table: &str, columns: &[usize]| {
+                Self::list(columns.iter().copied(), |at| format!("{table}.{}", self.name(at)))
+            };
+            let child = format!("eddyline_child_{number}");
+            let on = format!("({}) = ({})", side(&child, from), side(&target, to));
+            joins += &format!(" LEFT JOIN {target} {child} ON {on}");
+            condition += &match self.is_postgres() {
+                true => format!(" AND NOT EXISTS (SELECT FROM {target} {child} WHERE {on})"),
+                false => format!(" AND {} IS NULL", side(&child, &from[..1])),
+            };
+        }
+        match self.is_postgres() {
+            true => format!(
+                "WITH gone AS (DELETE FROM {target} WHERE {condition} RETURNING 1) SELECT \
+                 count(*) FROM gone"
+            ),
+            false => format!("DELETE {target} FROM {target}{joins} WHERE {condition}"),
+        }
+    }
+}
+
+/// A topological sort that otherwise keeps the order. Cycles are cut anywhere.
+fn parents_first(rows: Vec<RowChange>) -> impl Iterator<Item = RowChange> {
+    let mut referenced = HashMap::new();
+    for (at, row) in rows.iter().enumerate() {
+        referenced
+            .extend(row.references.iter().enumerate().map(|(number, [_, to])| ((number, to), at)));
+    }
+    let mut is_new = vec![true; rows.len()];
+    let mut order = Vec::new();
+    let mut path = Vec::new();
+    for start in 0..rows.len() {
+        path.extend(std::mem::take(&mut is_new[start]).then_some(start));
+        while let Some(last) = path.last() {
+            let mut parents = rows[*last]
+                .references
+                .iter()
+                .enumerate()
+                .filter_map(|(number, [from, _])| referenced.get(&(number, from)));
+            match parents.find(|parent| std::mem::take(&mut is_new[**parent])) {
+                Some(parent) => path.push(*parent),
+                None => order.extend(path.pop()),
+            }
+        }
+    }
+    let mut rows = Vec::from_iter(rows.into_iter().map(Some));
+    order.into_iter().filter_map(move |at| rows[at].take())
+}
+
+impl DatabaseWriter {
+    /// Writes rows of [`SinkSqlBuilder::row_changes`], or none of them. The inner error says that
+    /// the target rejects one.
+    pub(super) async fn try_rows(&mut self, rows: &[RowChange]) -> Result<Result<()>> {
+        self.query("SAVEPOINT batch").await?;
+        let written = self.write_rows(rows).await;
+        match &written {
+            Err(error) if rejects_row(error) => {
+                drop(self.query("ROLLBACK TO SAVEPOINT batch").await?)
+            }
+            other => other.clone()?,
+        }
+        self.query("RELEASE SAVEPOINT batch").await.map(|_| written)
+    }
+
+    /// Writes rows one by one. If some are rejected in any order, it writes none and returns those.
+    pub(super) async fn try_each_row(
+        &mut self,
+        mut rows: Vec<RowChange>,
+    ) -> Result<Vec<(usize, Error)>> {
+        self.query("SAVEPOINT each_row").await?;
+        loop {
+            let count = rows.len();
+            let mut rejected = Vec::new();
+            for row in std::mem::take(&mut rows) {
+                if let Err(error) = self.try_rows(std::slice::from_ref(&row)).await? {
+                    rejected.push((row.index, error));
+                    rows.push(row);
+                }
+            }
+            // A delete that has run before an upsert may have cascaded to the upsert's descendants.
+            if rows.is_empty() || rows.len() == count || rows[0].values.is_some() {
+                if rows.first().is_some_and(RowChange::is_upsert) {
+                    rejected.truncate(rows.partition_point(RowChange::is_upsert));
+                }
+                self.query(if rows.is_empty() {
+                    "RELEASE SAVEPOINT each_row"
+                } else {
+                    "ROLLBACK TO SAVEPOINT each_row"
+                })
+                .await?;
+                rejected.sort_by_key(|(index, _)| *index);
+                return Ok(rejected);
+            }
+        }
+    }
+
+    /// Deletes go first, because they free unique values. A referenced row waits until the upserts
+    /// have moved its children.
+    async fn write_rows(&mut self, rows: &[RowChange]) -> Result<()> {
+        let (upserts, deletes) = rows.split_at(rows.partition_point(RowChange::is_upsert));
+        let is_checked = self.spellings != SpellingCheck::Off
+            && !self.statements.rules.converted_keys.is_empty();
+        let deletes =
+            if is_checked { &self.record_spellings(upserts, deletes).await? } else { deletes };
+        if self.statements.rules.self_references.is_empty() {
+            self.delete(deletes).await?;
+            return self.upsert(upserts).await;
+        }
+        self.delete_unreferenced(deletes).await?;
+        self.upsert(upserts).await?;
+        self.delete_unreferenced(deletes).await?;
+        self.delete(deletes).await
+    }
+
+    async fn delete(&mut self, rows: &[RowChange]) -> Result<()> {
+        for rows in self.statements.statements_of(rows) {
+            self.query(&format!(
+                "DELETE FROM {} WHERE {}",
+                self.statements.target(),
+                self.statements.has_keys(rows)
+            ))
+            .await?;
+        }
+        Ok(())
+    }
+
+    async fn delete_unreferenced(&mut self, rows: &[RowChange]) -> Result<()> {
+        let mut has_deleted = true;
+        while std::mem::take(&mut has_deleted) {
+            for rows in self.statements.statements_of(rows) {
+                let returned = self.query(&self.statements.delete_leaves(rows)).await?;
+                let count = if self.statements.is_postgres() {
+                    returned
+                } else {
+                    self.query("SELECT row_count()").await?
+                };
+                has_deleted |= first(&count, 0).parse().is_ok_and(|count: i64| count > 0);
+            }
+        }
+        Ok(())
+    }
+
+    /// An upsert never changes a stored key. So if the target merges or rounds one of ours, no row
+    /// has exactly that key afterwards.
+    async fn upsert(&mut self, rows: &[RowChange]) -> Result<()> {
+        let (head, tail) = self.statements.insert();
+        for rows in self.statements.statements_of(rows) {
+            let values: Vec<&str> = rows.iter().filter_map(|row| row.values.as_deref()).collect();
+            self.query(&format!("{head}{}{tail}", values.join(","))).await?;
+            if !self.statements.rules.inexact_keys.is_empty()
+                && self.count_keys(rows).await? != rows.len()
+            {
+                return Err(merged_key(&self.statements));
+            }
+        }
+        Ok(())
+    }
+
+    /// The number of the target's rows that have exactly these keys.
+    pub(super) async fn count_keys(&mut self, rows: &[RowChange]) -> Result<usize> {
+        let found = self
+            .query(&format!(
+                "SELECT count(*) FROM {} WHERE {}",
+                self.statements.target(),
+                self.statements.has_keys(rows)
+            ))
+            .await?;
+        Ok(first(&found, 0).parse().unwrap_or(0))
+    }
+}

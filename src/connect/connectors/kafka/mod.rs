@@ -1,0 +1,181 @@
+//! The source and sink for Kafka and compatible brokers.
+//!
+//! Each partition is a split. Its offset is source state, committed in the same epoch as its rows,
+//! so each message is read exactly once without a consumer group.
+//!
+//! Reading order: this file and `connection` (options), [`client`] (librdkafka), `tokens` (OAuth
+//! and IAM), `topics`, `fingerprints` (log identity), [`partitions`] (start offsets), [`reader`],
+//! [`sink`].
+
+mod client;
+mod connection;
+mod fingerprints;
+mod message;
+mod partitions;
+mod reader;
+mod send_window;
+mod sink;
+mod token_unsafe;
+mod tokens;
+mod topics;
+
+use super::entry::{Connector, EMPTY_CONNECTOR, SOURCE, SinkConnector, SourceConnector};
+use connection::KafkaConnection;
+use reader::KafkaReader;
+pub(crate) use sink::{KafkaSinkSpec, KafkaWriter, check_sink_connection};
+use topics::TopicSelection;
+
+use crate::common::shared_reader::{BoundedReader, SharedReader};
+use crate::messages::rows::MessageColumns;
+use crate::options::{OptionReader, invalid};
+use crate::{Offsets, ReaderStart};
+use eddyline_env::spawn;
+use eddyline_protocol::ConnectorSpec;
+use eddyline_types::{Error, Result};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A reader that shares its work with others of the same source.
+pub(crate) fn shared(
+    spec: &ConnectorSpec,
+    start: ReaderStart,
+) -> Result<Box<dyn crate::SourceReader>> {
+    if start.is_private {
+        return Ok(Box::new(KafkaReader::new(spec, &start, false)?));
+    }
+    let (source, index, count) = (spec.clone(), start.index, start.count);
+    // Offsets of other shards show that the source has already started.
+    let has_begun = !start.offsets.is_empty();
+    let own = start
+        .offsets
+        .clone()
+        .into_iter()
+        .filter(|(split, _)| fingerprints::is_own(split, index, count))
+        .collect();
+    let open = move |offsets: &Offsets| {
+        let start = ReaderStart { offsets: offsets.clone(), ..start.clone() };
+        Ok(Box::new(KafkaReader::new(&source, &start, has_begun || !offsets.is_empty())?)
+            as Box<dyn BoundedReader>)
+    };
+    Ok(Box::new(SharedReader::new(spec, index, count, own, Arc::new(open))?))
+}
+
+/// Where partitions are read from when the source is new.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum StartupMode {
+    Earliest,
+    Latest,
+    /// The first message of this time (milliseconds since 1970) or later.
+    Time(i64),
+    /// These offsets; other partitions from their beginning.
+    Offsets(BTreeMap<i32, i64>),
+}
+
+/// The connector's settings.
+#[derive(Clone, Debug)]
+pub(crate) struct KafkaSpec {
+    topics: TopicSelection,
+    start: StartupMode,
+    columns: MessageColumns,
+    /// The consumer group that offsets are committed to, for monitoring.
+    group: Option<String>,
+    connection: KafkaConnection,
+}
+
+impl KafkaSpec {
+    /// Reads and checks the options.
+    pub(crate) fn parse(spec: &ConnectorSpec) -> Result<Self> {
+        let mut options = OptionReader::new(&spec.options);
+        let topics = TopicSelection::parse(&mut options)?;
+        let connection = KafkaConnection::parse(&mut options, false)?;
+        let group = options.text("properties.group.id").map(str::to_owned);
+        let start = start(&mut options)?;
+        if matches!(start, StartupMode::Offsets(_)) && !matches!(topics, TopicSelection::One(_)) {
+            return Err(crate::options::refused(
+                "option \"scan.startup.offsets\" needs a source with one topic",
+            ));
+        }
+        let columns = MessageColumns::parse(spec, &mut options, &["subject"])?;
+        options.finish("connector \"kafka\"")?;
+        let spec = KafkaSpec { topics, start, columns, group, connection };
+        // librdkafka validates values and their combinations.
+        client::settings(&spec.connection, &client::CONSUMER)?;
+        Ok(spec)
+    }
+}
+
+/// `scan.startup.mode` and what belongs to it.
+fn start(options: &mut OptionReader<'_>) -> Result<StartupMode> {
+    let time =
+        options.parse::<i64>("scan.startup.timestamp.millis", "milliseconds since 1970-01-01")?;
+    let offsets = options.text("scan.startup.offsets");
+    match (options.text("scan.startup.mode"), time, offsets) {
+        (None | Some("earliest"), None, None) => Ok(StartupMode::Earliest),
+        (Some("latest"), None, None) => Ok(StartupMode::Latest),
+        (None | Some("timestamp"), Some(time), None) => Ok(StartupMode::Time(time)),
+        (None | Some("offsets"), None, Some(text)) => {
+            let pair = |part: &str| {
+                let (partition, offset) = part.split_once(':')?;
+                Some((partition.trim().parse().ok()?, offset.trim().parse().ok()?))
+            };
+            let offsets: Option<BTreeMap<i32, i64>> = text.split(',').map(pair).collect();
+            offsets.map(StartupMode::Offsets).ok_or_else(|| {
+                invalid(
+                    "scan.startup.offsets",
+                    text,
+                    "partitions with their offsets, such as '0:1500,1:1498'",
+                )
+            })
+        }
+        (other, ..) => Err(invalid(
+            "scan.startup.mode",
+            other.unwrap_or_default(),
+            "'earliest', 'latest', 'timestamp' with scan.startup.timestamp.millis, or 'offsets' \
+             with scan.startup.offsets",
+        )),
+    }
+}
+
+/// Checks that the brokers respond and have the named topics.
+pub(crate) async fn count_topics(source: ConnectorSpec) -> Result<usize> {
+    let spec = KafkaSpec::parse(&source)?;
+    spec.columns.check_schema(&source).await?;
+    spec.connection.check_token().await?;
+    let consumer = client::consumer(&spec.connection, None)?;
+    let asking = consumer.clone();
+    let grace_period = spec.connection.timeout(CONNECT_TIMEOUT);
+    let asked = spawn::blocking(move || {
+        Ok(spec.topics.partitions(&asking, spec.connection.timeout(partitions::TIMEOUT))?.len())
+    });
+    tokio::select! {
+        answer = asked => answer.map_err(|e| Error::internal(format!("a question to Kafka ended: {e}")))?,
+        error = client::wait_for_persistent_error(&consumer, grace_period) => Err(error),
+    }
+}
+
+/// How long a connection check tolerates client errors.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) const CONNECTOR: Connector = Connector {
+    source: Some(SourceConnector {
+        validate: |spec| KafkaSpec::parse(spec).map(drop),
+        check_connection: Some(|spec, _| {
+            Box::pin(async move { count_topics(spec).await.map(drop) })
+        }),
+        open: Some(shared),
+        ..SOURCE
+    }),
+    sink: Some(SinkConnector {
+        validate: |spec| KafkaSinkSpec::parse(spec).map(drop),
+        check_connection: Some(|spec, _| {
+            Box::pin(async move { check_sink_connection(spec).await.map(|()| Vec::new()) })
+        }),
+        open: Some(|opening| {
+            Box::pin(async move { Ok(Box::new(KafkaWriter::open(opening).await?) as _) })
+        }),
+    }),
+    alterable: &["properties.", "aws."],
+    ignored: |options, is_sink| options.kafka(is_sink),
+    ..EMPTY_CONNECTOR
+};

@@ -1,0 +1,637 @@
+//! Reads the partitions that belong to one shard.
+//!
+//! The client prefetches on its own threads, and queued messages are decoded in bulk. Partitions
+//! are discovered at startup, every few seconds, and after a client error. Each resumes at its
+//! offset, or at the log's current start with an error record for the gap.
+
+use super::client::{Consumer, consumer};
+use super::fingerprints::{self, LogFingerprint, MessageFingerprint};
+use super::message::{KafkaMessage, position};
+use super::partitions::{SavedOffset, StartOffset, TIMEOUT, start_offsets};
+use super::topics::{PartitionKey, TopicNumbers, TopicSelection};
+use super::{KafkaSpec, StartupMode};
+use crate::common::shared_reader::BoundedReader;
+use crate::messages::in_flight::InFlightRequest;
+use crate::messages::rows::{MessageOutcome, MessageRows};
+use crate::{Offsets, ReaderStart, SourceBatch, SourceReader, error_at, is_note, is_split_of};
+use async_trait::async_trait;
+use eddyline_env::clock::{self, Instant};
+use eddyline_env::spawn;
+use eddyline_protocol::ConnectorSpec;
+use eddyline_protocol::error_record::MAX_RECORDS_PER_EPOCH;
+use eddyline_protocol::watermark::ReadProgress;
+use eddyline_types::{Error, Result, SqlState};
+use futures::{FutureExt, StreamExt};
+use rdkafka::Message;
+use rdkafka::consumer::{CommitMode, Consumer as _, MessageStream};
+use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
+use rdkafka::message::{BorrowedMessage, OwnedMessage};
+use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
+/// The retry delay while brokers are unavailable, and the interval between an idle reader's
+/// reports.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// Maximum message bytes per batch.
+const BATCH_BYTES: usize = 8 << 20;
+
+/// Exceeds the client's prefetch queue: after this many messages, its end offsets are newer than
+/// any pause.
+const TURNOVER_ROWS: usize = 1_000_000;
+
+struct PartitionDiscovery {
+    /// The partitions of all shards, by topic.
+    all: BTreeMap<String, Vec<i32>>,
+    /// Those to assign, with their topics.
+    found: Vec<(String, StartOffset)>,
+}
+
+/// One shard's Kafka consumer and its offsets.
+pub(crate) struct KafkaReader {
+    spec: Arc<KafkaSpec>,
+    index: u32,
+    count: u32,
+    topics: TopicNumbers,
+    rows: MessageRows,
+    consumer: Option<Arc<Consumer>>,
+    /// The next offset of each partition.
+    positions: BTreeMap<PartitionKey, SavedOffset>,
+    /// The assigned partitions, with their last emitted offsets.
+    assigned: BTreeMap<PartitionKey, i64>,
+    changed: Offsets,
+    discovery: InFlightRequest<Result<PartitionDiscovery>>,
+    is_discovering: bool,
+    has_discovered: bool,
+    discover_at: Instant,
+    /// The source has run before: a partition without an offset is new and is read from its
+    /// beginning.
+    has_begun: bool,
+    /// Exclusive stop offsets.
+    bound: BTreeMap<PartitionKey, i64>,
+    /// A message that waits for its schema.
+    held: Option<(OwnedMessage, u32)>,
+    outage: Option<String>,
+    /// The end offsets and outage reported in the last batch.
+    reported: (Offsets, Option<String>),
+    /// For a source with a watermark: the partitions of the buffered rows.
+    runs: Option<Vec<(PartitionKey, usize)>>,
+    /// Rows since the client's queue was last empty; `None` if it was just drained.
+    undrained: Option<usize>,
+    /// The end offsets when the partitions were assigned.
+    first_ends: BTreeMap<PartitionKey, i64>,
+    /// See [`SourceBatch::share`].
+    share: Option<f64>,
+    /// As reported in the last batch.
+    was_caught_up: bool,
+    had_unread: bool,
+    /// When nothing was unread, in Unix milliseconds. It bounds the lag if producers set old
+    /// timestamps.
+    drained_ms: u64,
+    /// Since when something has been unread. It is the lag if timestamps are missing or in the
+    /// future.
+    behind_since_ms: Option<u64>,
+}
+
+impl KafkaReader {
+    /// Resumes at the saved offsets. Connects on the first read.
+    pub(crate) fn new(
+        source: &ConnectorSpec,
+        start: &ReaderStart,
+        has_begun: bool,
+    ) -> Result<Self> {
+        let spec = Arc::new(KafkaSpec::parse(source)?);
+        let mut positions = BTreeMap::new();
+        let mut topics = TopicNumbers::new(&spec.topics);
+        for (split, offset) in start.offsets.iter().filter(|(split, _)| !is_note(split)) {
+            let bad = || {
+                Error::corruption(format!(
+                    "the saved offset \"{offset}\" of partition \"{split}\" is no number"
+                ))
+            };
+            let (partition, offset) =
+                topics.of_split(split).zip(offset.parse().ok()).ok_or_else(bad)?;
+            if topics.split(&partition) != *split {
+                return Err(crate::options::refused(
+                    "option \"topic\" has changed between one topic and a list, so the saved \
+                     offsets do not apply",
+                ));
+            }
+            positions.insert(
+                partition,
+                SavedOffset { offset, fingerprints: LogFingerprint::read(&start.offsets, split) },
+            );
+        }
+        Ok(KafkaReader {
+            rows: MessageRows::new(source, &spec.columns, &start.defaults)?,
+            topics,
+            spec,
+            index: start.index,
+            count: start.count,
+            consumer: None,
+            positions,
+            assigned: BTreeMap::new(),
+            changed: Offsets::new(),
+            discovery: InFlightRequest::idle(),
+            is_discovering: false,
+            has_discovered: false,
+            discover_at: clock::now(),
+            has_begun,
+            bound: BTreeMap::new(),
+            held: None,
+            outage: None,
+            reported: Default::default(),
+            runs: source.has_watermark.then(Vec::new),
+            undrained: Some(0),
+            first_ends: BTreeMap::new(),
+            share: None,
+            was_caught_up: false,
+            had_unread: false,
+            drained_ms: 0,
+            behind_since_ms: None,
+        })
+    }
+
+    fn consumer(&mut self) -> Result<Arc<Consumer>> {
+        if let Some(consumer) = &self.consumer {
+            return Ok(consumer.clone());
+        }
+        let made = consumer(&self.spec.connection, self.spec.group.as_deref())?;
+        self.consumer = Some(made.clone());
+        Ok(made)
+    }
+
+    /// Starts discovering unassigned partitions and their start offsets.
+    fn discover(&mut self) -> Result<()> {
+        let (consumer, spec, index, count) =
+            (self.consumer()?, self.spec.clone(), self.index, self.count);
+        let (positions, assigned) = (self.positions.clone(), self.assigned.clone());
+        let start = if self.has_begun { StartupMode::Earliest } else { spec.start.clone() };
+        let mut topics = self.topics.clone();
+        let ask = move || {
+            if spec.group.is_some() {
+                commit_group_offsets(&consumer, &topics, &positions);
+            }
+            let all = spec.topics.partitions(&consumer, spec.connection.timeout(TIMEOUT))?;
+            let mut found = Vec::new();
+            for (topic, partitions) in &all {
+                let own = partitions.iter().filter(|partition| {
+                    is_split_of(&spec.topics.split(topic, **partition), index, count)
+                });
+                let new = own
+                    .map(|partition| topics.key(|| topic, *partition))
+                    .filter(|key| !assigned.contains_key(key));
+                let wanted = Vec::from_iter(new.map(|key| (key.1, positions.get(&key).copied())));
+                found.extend(
+                    start_offsets(&consumer, &spec, topic, &wanted, &start)?
+                        .into_iter()
+                        .map(|start| (topic.clone(), start)),
+                );
+            }
+            Ok(PartitionDiscovery { all, found })
+        };
+        self.is_discovering = true;
+        self.discovery.start("look for partitions", || async move {
+            spawn::blocking(ask)
+                .await
+                .unwrap_or_else(|e| Err(Error::internal(format!("a question to Kafka ended: {e}"))))
+        });
+        Ok(())
+    }
+
+    /// Assigns discovered partitions. Their offsets are emitted in a batch, so that a restart does
+    /// not choose them again.
+    fn assign_partitions(&mut self, found: Result<PartitionDiscovery>) -> Result<()> {
+        self.is_discovering = false;
+        self.outage = found.as_ref().err().map(Error::to_string);
+        self.discover_at =
+            clock::now() + if found.is_ok() { DISCOVERY_INTERVAL } else { RETRY_AFTER };
+        let Ok(PartitionDiscovery { all, found }) = found else {
+            tracing::warn!(topics = ?self.spec.topics, error = self.outage.as_ref().map(|e| crate::common::redact::for_log(e)), "kafka: trying again");
+            // A deleted topic may be recreated with a different log.
+            return self.reset_assignment();
+        };
+        if self.assigned.keys().any(|key| !all.contains_key(self.topics.topic(key))) {
+            return self.reset_assignment();
+        }
+        self.forget_deleted_topics(&all);
+        let partitions: usize = all.values().map(Vec::len).sum();
+        (self.rows.is_ordered, self.has_discovered) =
+            (partitions == 1 && matches!(self.spec.topics, TopicSelection::One(_)), true);
+        let failed = |e| Error::internal(format!("could not assign a Kafka partition: {e}"));
+        let mut list = TopicPartitionList::new();
+        for (topic, StartOffset { partition, offset, end, gap, fingerprints }) in found {
+            let key = self.topics.key(|| &topic, partition);
+            if !self.bound.is_empty() && !self.bound.contains_key(&key) {
+                // The shared reader that takes over at the bound finds it too.
+                continue;
+            }
+            self.first_ends.insert(key, end);
+            list.add_partition_offset(&topic, partition, Offset::Offset(offset)).map_err(failed)?;
+            if let Some(gap) = gap {
+                let error = Error::user(SqlState::IO_ERROR, gap);
+                self.rows.errors.push(error_at(
+                    &position(&topic, partition, offset),
+                    "source",
+                    &error,
+                    None,
+                    None,
+                ));
+            }
+            self.positions.insert(key, SavedOffset { offset, fingerprints });
+            self.assigned.insert(key, -1);
+        }
+        if list.count() > 0 {
+            self.consumer()?.incremental_assign(&list).map_err(failed)?;
+        }
+        self.share = Some(self.assigned.len() as f64 / partitions.max(1) as f64);
+        if !std::mem::replace(&mut self.has_begun, true)
+            && self.positions.is_empty()
+            && self.spec.start != StartupMode::Earliest
+        {
+            self.changed.extend([fingerprints::started_note(self.index)]);
+        }
+        self.note_progress();
+        Ok(())
+    }
+
+    /// A topic of a pattern that is deleted holds nothing back. Its offsets stay, since it may only
+    /// be hidden by an ACL.
+    fn forget_deleted_topics(&mut self, all: &BTreeMap<String, Vec<i32>>) {
+        for (key, _) in
+            self.first_ends.extract_if(.., |key, _| !all.contains_key(self.topics.topic(key)))
+        {
+            let error =
+                Error::user(SqlState::IO_ERROR, "the topic was deleted, or may no longer be read");
+            let at = position(self.topics.topic(&key), key.1, self.positions[&key].offset);
+            self.rows.errors.push(error_at(&at, "source", &error, None, None));
+        }
+    }
+
+    /// Unassigns all partitions, so that their start offsets are chosen again.
+    fn reset_assignment(&mut self) -> Result<()> {
+        // Keep the progress so far, wherever reading resumes.
+        self.note_progress();
+        let mut list = TopicPartitionList::new();
+        for partition in std::mem::take(&mut self.assigned).into_keys() {
+            list.add_partition(self.topics.topic(&partition), partition.1);
+        }
+        let failed = |e| Error::internal(format!("could not unassign a Kafka partition: {e}"));
+        if list.count() > 0 {
+            self.consumer()?.incremental_unassign(&list).map_err(failed)?;
+        }
+        self.discover_at = clock::now() + RETRY_AFTER;
+        Ok(())
+    }
+
+    /// Decodes a message and records the partition of its rows.
+    fn take(&mut self, message: &impl Message) -> MessageOutcome {
+        let before = self.rows.decoder.columns().rows();
+        let taken = self.rows.take(&KafkaMessage(message));
+        let rows = self.rows.decoder.columns().rows() - before;
+        if let Some(runs) = &mut self.runs {
+            let key = self.topics.of_message(message);
+            match runs.last_mut().filter(|(partition, _)| *partition == key) {
+                Some((_, count)) => *count += rows,
+                None => runs.push((key, rows)),
+            }
+        }
+        taken
+    }
+
+    /// A partition is caught up if it is at its end, and that end is recent: a client whose queue
+    /// is full does not fetch.
+    fn progress(&mut self) -> ReadProgress {
+        let Some(runs) = &mut self.runs else { return ReadProgress::default() };
+        let runs =
+            runs.drain(..).map(|(partition, rows)| (self.topics.split(&partition), rows)).collect();
+        let is_recent = self.undrained.is_none_or(|rows| rows >= TURNOVER_ROWS);
+        self.undrained = self.undrained.map(|rows| if is_recent { 0 } else { rows });
+        let is_caught_up = |partition: &PartitionKey| {
+            let end = self
+                .reported
+                .0
+                .get(&self.topics.split(partition))
+                .and_then(|end| end.parse::<i64>().ok());
+            is_recent
+                && self
+                    .positions
+                    .get(partition)
+                    .zip(end)
+                    .is_some_and(|(saved, end)| saved.offset >= end)
+        };
+        let own = self
+            .positions
+            .keys()
+            .filter(|partition| is_split_of(&self.topics.split(partition), self.index, self.count));
+        let own =
+            own.filter(|partition| !self.has_discovered || self.first_ends.contains_key(partition));
+        let backlog = own
+            .filter(|partition| !is_caught_up(partition))
+            .map(|partition| self.topics.split(partition))
+            .collect();
+        ReadProgress { runs, backlog, ended: Vec::new(), read_at: Some(clock::unix_micros()) }
+    }
+
+    /// Advances a partition past a consumed message.
+    fn pass(&mut self, message: &impl Message) {
+        if let Some(saved) = self.positions.get_mut(&self.topics.of_message(message)) {
+            let mark = MessageFingerprint::of(message);
+            saved.offset = message.offset() + 1;
+            saved.fingerprints = LogFingerprint {
+                first: saved.fingerprints.first.or(Some(mark)),
+                last: Some((mark, message.timestamp().to_millis().unwrap_or(0))),
+            };
+        }
+    }
+
+    /// Decodes the queued messages without awaiting, which keeps the caller cancel-safe.
+    fn take_all<'c>(
+        &mut self,
+        first: KafkaResult<BorrowedMessage<'c>>,
+        messages: &mut MessageStream<'c, super::client::KafkaClientContext>,
+        max_rows: usize,
+    ) -> Result<()> {
+        self.rows.forget_missing();
+        // Messages arrive in runs per partition. Only the first and last of each run are
+        // fingerprinted.
+        let (mut next, mut bytes, mut newest, mut failure) =
+            (Some(first), 0, None::<BorrowedMessage<'c>>, None);
+        let mut run = None;
+        while let Some(message) = next {
+            let mut is_full = false;
+            match message.map(|message| (self.topics.of_message(&message), message)) {
+                Ok((key, message))
+                    if self.bound.get(&key).is_some_and(|end| message.offset() >= *end) => {}
+                Ok((key, message)) => {
+                    let taken = self.take(&message);
+                    if let MessageOutcome::NeedsSchema(id) = taken {
+                        self.held = Some((message.detach(), id));
+                        break;
+                    }
+                    (self.outage, is_full, bytes) = (
+                        None,
+                        taken == MessageOutcome::Last,
+                        bytes + message.payload_len() + message.key_len(),
+                    );
+                    if run.replace(key) != Some(key) {
+                        newest.iter().chain([&message]).for_each(|message| self.pass(message));
+                    }
+                    newest = Some(message);
+                }
+                // The client reconnects automatically and keeps its position.
+                Err(error) if is_transient(&error) => self.note_outage(&error),
+                Err(error) => (failure, is_full) = (Some(error), true),
+            }
+            is_full |= self.rows.decoder.columns().rows() >= max_rows
+                || bytes >= BATCH_BYTES
+                || self.rows.errors.len() >= MAX_RECORDS_PER_EPOCH;
+            next = if is_full { None } else { messages.next().now_or_never().flatten() };
+            self.undrained = (is_full || next.is_some()).then(|| self.undrained.unwrap_or(0) + 1);
+        }
+        newest.iter().for_each(|message| self.pass(message));
+        self.note_progress();
+        let Some(error) = failure else { return Ok(()) };
+        tracing::warn!(topics = ?self.spec.topics, error = crate::common::redact::for_log(&error), "kafka: reading starts over");
+        self.outage = Some(
+            self.consumer()?.context().unavailable("Kafka cannot be read", &error).to_string(),
+        );
+        self.reset_assignment()
+    }
+
+    fn note_outage(&mut self, error: &KafkaError) {
+        if error.rdkafka_error_code() == Some(RDKafkaErrorCode::AllBrokersDown)
+            && self.outage.is_none()
+        {
+            self.outage = self.consumer.as_ref().map(|consumer| {
+                consumer.context().unavailable("Kafka cannot be reached", error).to_string()
+            });
+            // A successful discovery ends the outage.
+            self.discover_at = clock::now();
+        }
+    }
+
+    /// Fetches the schema of the held message, then decodes it.
+    async fn load_schema(&mut self, id: u32) {
+        if let Err(error) = self.rows.load_schema(id, self.outage.is_some()).await {
+            tracing::warn!(topics = ?self.spec.topics, error = crate::common::redact::for_log(&error), "kafka: could not fetch a schema; retrying");
+            self.outage = Some(error.to_string());
+            return;
+        }
+        self.outage = None;
+        let Some((message, _)) = self.held.take() else { return };
+        match self.take(&message) {
+            MessageOutcome::NeedsSchema(id) => self.held = Some((message, id)),
+            MessageOutcome::Done | MessageOutcome::Last => self.pass(&message),
+        }
+        self.note_progress();
+    }
+
+    /// Advances past transaction markers, which the client skips silently. All delivered messages
+    /// must have been consumed.
+    fn skip_transaction_markers(&mut self, consumer: &Consumer) {
+        for found in consumer.position().iter().flat_map(TopicPartitionList::elements) {
+            let partition = self.topics.key(|| found.topic(), found.partition());
+            let split = self.topics.split(&partition);
+            let is_known =
+                self.assigned.contains_key(&partition) && self.reported.0.contains_key(&split);
+            if let (Offset::Offset(offset), Some(saved)) =
+                (found.offset(), self.positions.get_mut(&partition).filter(|_| is_known))
+            {
+                let end = self.reported.0[&split]
+                    .parse()
+                    .unwrap_or(0)
+                    .min(self.bound.get(&partition).copied().unwrap_or(i64::MAX));
+                // Only up to the end offset: a position from before a reassignment may be stale.
+                if offset == end || self.bound.get(&partition) == Some(&end) && offset > end {
+                    saved.offset = saved.offset.max(end);
+                }
+            }
+        }
+        self.note_progress();
+    }
+
+    fn note_progress(&mut self) {
+        for (partition, saved) in &self.positions {
+            if let Some(given) =
+                self.assigned.get_mut(partition).filter(|given| **given != saved.offset)
+            {
+                *given = saved.offset;
+                self.changed.insert(self.topics.split(partition), saved.offset.to_string());
+                saved.fingerprints.write(&self.topics.split(partition), &mut self.changed);
+            }
+        }
+    }
+
+    fn ends(&self) -> Offsets {
+        self.consumer
+            .as_ref()
+            .map(|consumer| consumer.context().ends(&self.spec.topics))
+            .unwrap_or_default()
+    }
+
+    fn is_caught_up(&self) -> bool {
+        let has_reached = |(partition, end): (&PartitionKey, &i64)| {
+            self.positions.get(partition).is_some_and(|saved| saved.offset >= *end)
+        };
+        self.was_caught_up || self.has_discovered && self.first_ends.iter().all(has_reached)
+    }
+
+    /// See [`SourceBatch::unread_since_ms`]. The last message read from a partition stands for the
+    /// next one.
+    fn unread_since(&mut self, ends: &Offsets) -> Option<u64> {
+        const MAX_CLOCK_SKEW_MS: u64 = 1000;
+        let now = clock::unix_millis();
+        let behind_since = self.behind_since_ms.unwrap_or(now);
+        let is_plausible = |time: &u64| (1..now + MAX_CLOCK_SKEW_MS).contains(time);
+        let time = |saved: &SavedOffset| {
+            Some(
+                u64::try_from(saved.fingerprints.last?.1)
+                    .ok()
+                    .filter(is_plausible)
+                    .unwrap_or(behind_since),
+            )
+        };
+        // The last offset may be a transaction marker.
+        let is_behind = |(partition, saved): &(&PartitionKey, &SavedOffset)| {
+            ends.get(&self.topics.split(partition))
+                .and_then(|end| end.parse::<i64>().ok())
+                .is_some_and(|end| saved.offset + 1 < end)
+        };
+        let own =
+            self.positions.iter().filter(|(partition, _)| self.assigned.contains_key(partition));
+        let behind = own
+            .clone()
+            .filter(is_behind)
+            .map(|(_, saved)| time(saved).unwrap_or(behind_since))
+            .min();
+        // End offsets are a few seconds old, but the client's queue shows a burst at once.
+        let queued =
+            || own.filter_map(|(_, saved)| time(saved)).max().filter(|_| self.undrained > Some(1));
+        let since = behind.or_else(queued);
+        self.behind_since_ms = since.map(|_| behind_since);
+        if since.is_none() && self.was_caught_up && self.outage.is_none() {
+            self.drained_ms = now;
+        }
+        since.map(|since| since.max(self.drained_ms).min(now))
+    }
+
+    fn emit(&mut self) -> Result<Option<SourceBatch>> {
+        self.was_caught_up = self.is_caught_up();
+        let (errors, offsets) = (self.rows.take_errors(), std::mem::take(&mut self.changed));
+        let (rows, weights) = self.rows.decoder.columns().finish_changes()?;
+        metrics::counter!("eddyline_kafka_fetched_rows_total")
+            .increment((rows.num_rows() + errors.len()) as u64);
+        self.reported = (self.ends(), self.outage.clone());
+        let (progress, ends) = (self.progress(), self.reported.0.clone());
+        let unread_since_ms = self.unread_since(&ends);
+        self.had_unread = unread_since_ms.is_some();
+        Ok(Some(SourceBatch {
+            weights,
+            unread_since_ms,
+            ends,
+            progress,
+            outage: self.outage.clone(),
+            is_caught_up: self.was_caught_up,
+            share: self.share,
+            ..SourceBatch::new(rows, errors, offsets)
+        }))
+    }
+}
+
+/// Whether an error concerns the connection or the consumer group, rather than the data.
+fn is_transient(error: &KafkaError) -> bool {
+    use RDKafkaErrorCode::{
+        AllBrokersDown, BrokerTransportFailure, NetworkException, OperationTimedOut,
+        RequestTimedOut, Resolve,
+    };
+    let passing = [
+        AllBrokersDown,
+        BrokerTransportFailure,
+        NetworkException,
+        OperationTimedOut,
+        RequestTimedOut,
+        Resolve,
+    ];
+    error.rdkafka_error_code().is_some_and(|code| {
+        passing.contains(&code) || code == RDKafkaErrorCode::GroupAuthorizationFailed
+    })
+}
+
+impl BoundedReader for KafkaReader {
+    fn stop_at(&mut self, bound: &Offsets) {
+        self.bound = bound
+            .iter()
+            .filter_map(|(split, end)| Some((self.topics.of_split(split)?, end.parse().ok()?)))
+            .collect();
+    }
+}
+
+/// Commits offsets to the consumer group for monitoring tools. They are never read back.
+fn commit_group_offsets(
+    consumer: &Consumer,
+    topics: &TopicNumbers,
+    positions: &BTreeMap<PartitionKey, SavedOffset>,
+) {
+    let mut list = TopicPartitionList::new();
+    for (partition, saved) in positions {
+        if let Err(error) = list.add_partition_offset(
+            topics.topic(partition),
+            partition.1,
+            Offset::Offset(saved.offset),
+        ) {
+            tracing::debug!(%error, "kafka: could not commit an offset");
+        }
+    }
+    if list.count() > 0
+        && let Err(error) = consumer.commit(&list, CommitMode::Async)
+    {
+        tracing::debug!(%error, "kafka: could not commit offsets");
+    }
+}
+
+#[async_trait]
+impl SourceReader for KafkaReader {
+    async fn next(&mut self, max_rows: usize) -> Result<Option<SourceBatch>> {
+        loop {
+            if !self.changed.is_empty()
+                || !self.rows.errors.is_empty()
+                || self.outage != self.reported.1
+                || self.is_caught_up() != self.was_caught_up
+            {
+                return self.emit();
+            }
+            if let Some((_, id)) = self.held {
+                self.load_schema(id).await;
+                continue;
+            }
+            if !self.is_discovering && clock::now() >= self.discover_at {
+                self.discover()?;
+            }
+            let consumer = self.consumer()?;
+            // Reuse the stream, since creating one takes locks. It is polled even without
+            // partitions, to receive errors.
+            let mut messages = consumer.stream();
+            tokio::select! {
+                biased;
+                found = self.discovery.wait(), if self.is_discovering => self.assign_partitions(found?)?,
+                Some(first) = messages.next() => self.take_all(first, &mut messages, max_rows)?,
+                () = clock::sleep(RETRY_AFTER) => {
+                    self.skip_transaction_markers(&consumer);
+                    self.undrained = None;
+                    // The backlog is unknown before the first discovery.
+                    if self.runs.is_some() && !self.has_discovered && self.outage.is_none() {
+                        continue;
+                    }
+                    // Repeat the outage for views that have joined a shared reader since.
+                    let ends = self.ends();
+                    if self.unread_since(&ends).is_some() != self.had_unread || ends != self.reported.0 || self.outage.is_some() || self.runs.is_some() {
+                        return self.emit();
+                    }
+                }
+            }
+        }
+    }
+}

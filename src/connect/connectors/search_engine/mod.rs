@@ -1,0 +1,411 @@
+//! The sink for OpenSearch and Elasticsearch. Each change has its position as an external version,
+//! so a repeat or a late request cannot overwrite a newer document. `mapping` adds fields to an
+//! index and checks values, and `actions` makes bulk requests.
+
+mod actions;
+mod mapping;
+
+use super::entry::{Connector, EMPTY_CONNECTOR, SinkConnector};
+use crate::network::service_client::{HTTP_SCHEMES, ServiceClient};
+use crate::network::tls::TlsCertificates;
+use crate::options::{self, OptionReader, invalid, refused};
+use crate::sink::{
+    SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, is_upsert,
+    planner_options, rejection,
+};
+use actions::BulkAction;
+use async_trait::async_trait;
+use eddyline_env::clock;
+use eddyline_objects::HttpResponse;
+use eddyline_protocol::ConnectorSpec;
+use eddyline_types::{Error, Result};
+use reqwest::Method;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const OVERLOAD_PAUSE: Duration = Duration::from_secs(2);
+/// How long the mappings of an `index_column` are trusted. An index may be rolled over or deleted,
+/// so a single one is read for each batch.
+const MAPPING_LIFETIME: Duration = Duration::from_secs(5);
+
+pub(crate) struct SearchSinkSpec {
+    product: &'static str,
+    url: reqwest::Url,
+    certificates: TlsCertificates,
+    authorization: Option<String>,
+    timeout: Duration,
+    is_upsert: bool,
+    has_key: bool,
+    index: Option<String>,
+    index_column: Option<usize>,
+    routing_column: Option<usize>,
+    delimiter: String,
+    batch_rows: usize,
+    request_bytes: usize,
+    /// The mapping of each column.
+    properties: Value,
+}
+
+impl SearchSinkSpec {
+    pub fn parse(spec: &ConnectorSpec) -> Result<Self> {
+        let mut options = OptionReader::new(&spec.options);
+        planner_options(&mut options);
+        let url = options::url(
+            "url",
+            options.required("url", "a URL such as 'https://host:9200'")?,
+            HTTP_SCHEMES,
+        )?;
+        let authorization =
+            match (options.text("username"), options.text("password"), options.text("api_key")) {
+                (Some(user), Some(password), None) => Some(format!(
+                    "Basic {}",
+                    eddyline_formats::to_base64(format!("{user}:{password}").as_bytes())
+                )),
+                (None, None, key) => key.map(|key| format!("ApiKey {}", key.trim())),
+                _ => {
+                    return Err(refused(
+                        "give options \"username\" and \"password\" together, or \"api_key\" alone",
+                    ));
+                }
+            };
+        let parsed = SearchSinkSpec {
+            product: if spec.connector == "opensearch" { "OpenSearch" } else { "Elasticsearch" },
+            certificates: TlsCertificates::parse_for(&mut options, url.scheme() == "https")?,
+            url,
+            authorization,
+            timeout: options.timeout("timeout", 60)?,
+            is_upsert: is_upsert(spec)?,
+            has_key: is_upsert(spec)? || spec.options.contains_key("primary_key"),
+            index: options.text("index").map(str::to_owned),
+            index_column: options.column("index_column", spec)?,
+            routing_column: options.column("routing_column", spec)?,
+            delimiter: options.text("delimiter").unwrap_or("_").to_owned(),
+            batch_rows: options.number("batch_num_messages", 1, 5000)? as usize,
+            request_bytes: (options.number("batch_size_kb", 1, 5120)? as usize)
+                .saturating_mul(1024),
+            properties: mapping::properties(spec)?,
+        };
+        if parsed.index.is_some() == parsed.index_column.is_some() {
+            return Err(refused("give one of the options \"index\" and \"index_column\""));
+        }
+        if let Some(index) = parsed.index.as_ref().filter(|index| !actions::is_index_name(index)) {
+            return Err(invalid("index", index, actions::INDEX_NAMES));
+        }
+        if parsed.delimiter.is_empty() || parsed.delimiter.contains(['\\', 'N']) {
+            return Err(invalid(
+                "delimiter",
+                &parsed.delimiter,
+                "one or more characters other than \\ and N",
+            ));
+        }
+        let key = Vec::from_iter(
+            options.text("primary_key").unwrap_or_default().split(',').map(str::trim),
+        );
+        let moving = parsed
+            .index_column
+            .into_iter()
+            .chain(parsed.routing_column)
+            .find(|at| !key.contains(&spec.columns[*at].name.as_str()));
+        if let (true, Some(at)) = (parsed.is_upsert, moving) {
+            return Err(refused(format!(
+                "column \"{}\" places a document, so it must be part of primary_key",
+                spec.columns[at].name
+            ))
+            .with_detail("A change of its value would otherwise leave the old document behind."));
+        }
+        options.finish(&format!("connector \"{}\"", spec.connector)).map(|()| parsed)
+    }
+}
+
+/// The type and reason of an error, with its cause.
+fn reason(error: &Value) -> String {
+    Vec::from_iter(
+        [error, &error["type"], &error["reason"], &error["caused_by"]["reason"]]
+            .into_iter()
+            .filter_map(Value::as_str),
+    )
+    .join(": ")
+}
+
+/// A closed index, or an alias without a write index, also answers 400.
+fn is_about_row(error: &Value) -> bool {
+    let has = |member: &str, words: &[&str]| {
+        words.iter().any(|word| error[member].as_str().is_some_and(|text| text.contains(word)))
+    };
+    has("type", &["pars", "mapp", "routing_missing"])
+        || has("reason", &["mapper [", "object mapping", "immense term", "Limit of "])
+}
+
+/// The version that a document has, from the error of a conflict.
+fn stored_version(error: &Value) -> Option<u64> {
+    error["reason"].as_str()?.rsplit_once("current version [")?.1.split_once(']')?.0.parse().ok()
+}
+
+struct SearchClient {
+    spec: SearchSinkSpec,
+    http: ServiceClient,
+}
+
+impl SearchClient {
+    fn new(sink: &ConnectorSpec) -> Result<Self> {
+        let spec = SearchSinkSpec::parse(sink)?;
+        Ok(SearchClient {
+            http: ServiceClient::new(spec.product, &spec.url, &spec.certificates, spec.timeout)?,
+            spec,
+        })
+    }
+
+    async fn request(&self, method: Method, path: &[&str], body: Vec<u8>) -> Result<HttpResponse> {
+        let is_bulk = path.last() == Some(&"_bulk");
+        let request = self.http.request(
+            method,
+            path,
+            if is_bulk { &[("filter_path", "error,items.*.status,items.*.error")] } else { &[] },
+        );
+        let request = request.header(
+            "content-type",
+            if is_bulk { "application/x-ndjson" } else { "application/json" },
+        );
+        self.http
+            .send(
+                self.spec
+                    .authorization
+                    .iter()
+                    .fold(request, |request, value| request.header("authorization", value))
+                    .body(body),
+            )
+            .await
+    }
+
+    fn failure(&self, response: &HttpResponse) -> Error {
+        let status = response.status;
+        self.http.error(format!("status {status} {}", reason(&response.json()["error"])).trim_end())
+    }
+
+    /// The fields of an index. Behind an alias or a data stream, the last index is the one that is
+    /// written.
+    async fn fields(&self, index: &str) -> Result<Option<Value>> {
+        let response = self.request(Method::GET, &[index, "_mapping"], Vec::new()).await?;
+        let found = response.json();
+        if self.spec.is_upsert
+            && response.is_success()
+            && found.as_object().is_some_and(|indexes| indexes.len() > 1)
+        {
+            return Err(refused(format!(
+                "\"{index}\" stands for several indexes, so upserts would leave old documents \
+                 behind"
+            )));
+        }
+        match found.as_object().and_then(|indexes| indexes.values().next_back()?.get("mappings")) {
+            None if found["error"]["type"] == "index_not_found_exception" => Ok(None),
+            mappings => mappings.cloned().map(Some).ok_or_else(|| self.failure(&response)),
+        }
+    }
+
+    /// Creates an index if need be, and adds the columns that its mapping lacks. An index template
+    /// goes first. Returns the mapping.
+    async fn prepare(&self, index: &str) -> Result<Value> {
+        let known = match self.fields(index).await? {
+            Some(known) => known,
+            None => {
+                let mut created = self.request(Method::PUT, &[index], b"{}".to_vec()).await?;
+                if !self.spec.has_key && reason(&created.json()["error"]).contains("data stream") {
+                    created =
+                        self.request(Method::PUT, &["_data_stream", index], Vec::new()).await?;
+                }
+                self.fields(index).await?.ok_or_else(|| self.failure(&created))?
+            }
+        };
+        if self.spec.has_key && known["_data_stream_timestamp"]["enabled"] == true {
+            return Err(refused(format!(
+                "\"{index}\" is a data stream, which needs type = 'append-only' without \
+                 primary_key"
+            )));
+        }
+        let Some(missing) = mapping::missing(&self.spec.properties, &known)? else {
+            return Ok(known);
+        };
+        let added = self
+            .request(
+                Method::PUT,
+                &[index, "_mapping"],
+                json!({ "properties": missing }).to_string().into(),
+            )
+            .await?;
+        self.fields(index).await?.filter(|_| added.is_success()).ok_or_else(|| self.failure(&added))
+    }
+}
+
+pub(crate) async fn check_connection(sink: ConnectorSpec) -> Result<Vec<String>> {
+    let client = SearchClient::new(&sink)?;
+    match &client.spec.index {
+        Some(index) => drop(client.prepare(index).await?),
+        None => {
+            // 403 means that the login is right, and only lacks the privilege to monitor.
+            let response = client.request(Method::GET, &[], Vec::new()).await?;
+            if response.json()["version"].is_null() && response.status.as_u16() != 403 {
+                return Err(client.failure(&response));
+            }
+        }
+    }
+    Ok(Vec::new())
+}
+
+pub(crate) struct SearchWriter {
+    client: SearchClient,
+    sink: SinkWriterParams,
+    /// This sink has sent no change from this position on.
+    sent_end: i64,
+    /// By index, with the time at which it was read.
+    mappings: BTreeMap<String, (Value, clock::Instant)>,
+}
+
+impl SearchWriter {
+    pub async fn open(sink: SinkWriterParams) -> Result<Self> {
+        Ok(SearchWriter {
+            client: SearchClient::new(&sink.spec)?,
+            sent_end: sink.log_end,
+            sink,
+            mappings: BTreeMap::new(),
+        })
+    }
+
+    /// Status 200 says nothing of the items.
+    fn outcome(&self, actions: &[BulkAction], response: &HttpResponse) -> Result<SinkWriteOutcome> {
+        let found = response.json();
+        let Some(items) = found["items"]
+            .as_array()
+            .filter(|items| response.is_success() && items.len() == actions.len())
+        else {
+            let pause = response.retry_after().unwrap_or(OVERLOAD_PAUSE);
+            let error = self.client.failure(response);
+            return if response.status.as_u16() == 429 {
+                Ok(SinkWriteOutcome::RetryAfter(pause, error))
+            } else {
+                Err(error)
+            };
+        };
+        // The error of an ingest pipeline has no type of its own. It is about the row if the index
+        // takes other documents.
+        let is_taken = |item: &Value| {
+            ["index", "create"]
+                .iter()
+                .any(|name| matches!(item[name]["status"].as_u64(), Some(200..300 | 409)))
+        };
+        let takes_others = self.client.spec.index.is_some() && items.iter().any(is_taken);
+        let mut rejected = Vec::new();
+        for (action, item) in actions.iter().zip(items) {
+            let item = item.as_object().and_then(|item| item.values().next()).unwrap_or(item);
+            let error = &item["error"];
+            match item["status"].as_u64() {
+                Some(409)
+                    if stored_version(error)
+                        > Some(self.sink.version_at(self.sent_end, actions::VERSION_STEP)) =>
+                {
+                    rejected.push((
+                        action.row,
+                        rejection(
+                            "another writer, such as a newer sink, has given the document a \
+                             higher version",
+                        ),
+                    ));
+                }
+                Some(200..300 | 409) => {}
+                Some(500) if error["type"] == "fail_processor_exception" => {
+                    rejected.push((action.row, rejection(reason(error))))
+                }
+                Some(404) if error.is_null() => {}
+                Some(400)
+                    if is_about_row(error)
+                        || takes_others && error["type"] == "illegal_argument_exception" =>
+                {
+                    rejected.push((action.row, rejection(reason(error))))
+                }
+                Some(429) => {
+                    return Ok(SinkWriteOutcome::RetryAfter(
+                        OVERLOAD_PAUSE,
+                        self.client.http.error(reason(error)),
+                    ));
+                }
+                _ => return Err(self.client.http.error(reason(error))),
+            }
+        }
+        Ok(SinkWriteOutcome::rejecting(rejected))
+    }
+}
+
+#[async_trait]
+impl SinkWriter for SearchWriter {
+    async fn position(&mut self, _first: i64) -> Result<Option<i64>> {
+        Ok(None)
+    }
+
+    fn batching(&self) -> SinkBatching {
+        SinkBatching { rows: self.client.spec.batch_rows, ..SinkBatching::default() }
+    }
+
+    async fn write(&mut self, changes: SinkChanges) -> Result<SinkWriteOutcome> {
+        self.sent_end = self.sent_end.max(changes.end);
+        self.mappings.retain(|_, (_, read_at)| {
+            self.client.spec.index.is_none() && read_at.elapsed() < MAPPING_LIFETIME
+        });
+        for index in self.indexes(&changes) {
+            if !self.mappings.contains_key(&index) {
+                let mapping = self.client.prepare(&index).await?;
+                self.mappings.insert(index, (mapping, clock::now()));
+            }
+        }
+        let (actions, rejected) = self.actions(&changes)?;
+        let mut rest = if rejected.is_empty() { actions.as_slice() } else { &[] };
+        let mut limit = self.client.spec.request_bytes;
+        while !rest.is_empty() {
+            let mut body = Vec::new();
+            let mut count = 0;
+            while let Some(action) = rest
+                .get(count)
+                .filter(|action| count == 0 || body.len() + action.lines.len() <= limit)
+            {
+                body.extend_from_slice(&action.lines);
+                count += 1;
+            }
+            let bytes = body.len();
+            let response = self.client.request(Method::POST, &["_bulk"], body).await?;
+            match response.status.as_u16() {
+                413 if count > 1 => limit = bytes / 2,
+                413 => {
+                    return Ok(SinkWriteOutcome::rejecting(vec![(
+                        rest[0].row,
+                        rejection(format!("a request of {bytes} bytes is too large")),
+                    )]));
+                }
+                _ => match self.outcome(&rest[..count], &response)? {
+                    SinkWriteOutcome::All => rest = &rest[count..],
+                    other => return Ok(other),
+                },
+            }
+        }
+        Ok(SinkWriteOutcome::rejecting(rejected))
+    }
+}
+
+pub(super) const SEARCH_ENGINE: Connector = Connector {
+    sink: Some(SinkConnector {
+        validate: |spec| SearchSinkSpec::parse(spec).map(drop),
+        check_connection: Some(|spec, _| Box::pin(check_connection(spec))),
+        open: Some(|opening| {
+            Box::pin(async move { Ok(Box::new(SearchWriter::open(opening).await?) as _) })
+        }),
+    }),
+    alterable: &[
+        "url",
+        "username",
+        "password",
+        "api_key",
+        "ssl.",
+        "timeout",
+        "batch_num_messages",
+        "batch_size_kb",
+    ],
+    ..EMPTY_CONNECTOR
+};
