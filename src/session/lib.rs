@@ -35,6 +35,7 @@ mod plan_cache;
 mod planning;
 pub mod prepared;
 mod registry;
+pub mod replacement;
 pub mod run;
 mod schema_following;
 pub mod scram;

@@ -106,6 +106,11 @@ impl SessionCatalog {
             .map_or_else(|| self.coordinator.catalog(), |applied| applied.stored.clone())
     }
 
+    /// What its changes apply to: the committed catalog, or what stands for that in a dry run.
+    pub fn base(&self) -> Arc<Catalog> {
+        self.draft.lock().simulated.clone().unwrap_or_else(|| self.coordinator.catalog())
+    }
+
     /// Cached plans are valid while this is unchanged.
     pub fn version(&self) -> (u64, u64) {
         (self.coordinator.catalog().version, self.draft.lock().serial)

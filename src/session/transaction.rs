@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Bytes of changes that a block may collect during a rolling upgrade, when they cannot spill.
+/// Bytes of changes that a block may keep in memory.
 const MAX_BYTES: usize = 512 << 20;
 
 /// The state of a session's transaction.
@@ -59,9 +59,9 @@ pub struct SessionTransaction {
     /// Tables with ON COMMIT DROP.
     pub(crate) dropped_at_commit: Vec<ObjectId>,
     /// What its replacements do to each relation.
-    pub(crate) effects: Vec<crate::ddl::replace::ObjectEffect>,
+    pub(crate) effects: Vec<crate::replacement::ObjectEffect>,
     /// The definitions that APPLY has for dependents of what it replaces, by qualified name.
-    pub(crate) redefinitions: BTreeMap<String, crate::ddl::replace::Redefinition>,
+    pub(crate) redefinitions: BTreeMap<String, crate::replacement::Redefinition>,
     /// Tables locked against other writers.
     pub(crate) exclusive: BTreeSet<ObjectId>,
     /// What its rows do to the watermarks of their tables.

@@ -11,6 +11,7 @@ use crate::run::{cdc, idempotency};
 use crate::session::Session;
 use crate::write::commit::fail_point;
 use eddyline_env::{clock, random, spawn};
+use eddyline_protocol::catalog::SecretDef;
 use eddyline_protocol::catalog::{CatalogChange, secret_name};
 use eddyline_protocol::staging::StagingOwner;
 use eddyline_protocol::{Catalog, ColumnDef, JobStatus, Relation, RelationKind};
@@ -18,6 +19,7 @@ use eddyline_raft_meta::command::NewRelation;
 use eddyline_serving::CancelToken;
 use eddyline_sql::statement::NEW_RELATION;
 use eddyline_types::{JobId, ObjectId, Result};
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -84,23 +86,25 @@ pub(super) async fn begin(
     if !session.view.is_dry_run() {
         fail_point("staging")?;
     }
-    let (own, committed) = (session.catalog(), session.frontend.catalog());
-    let options = new
-        .relation
+    let secrets = uncommitted_secrets(session, &new.relation);
+    let transaction = *session.transaction.staging.get_or_insert_with(random::next_u64);
+    Ok(StagingOwner { node: session.frontend.node(), transaction, secrets, replaces: None })
+}
+
+/// The secrets of a relation's connector that only this transaction has.
+pub(super) fn uncommitted_secrets(
+    session: &Session,
+    relation: &Relation,
+) -> BTreeMap<String, SecretDef> {
+    let own = session.catalog();
+    let committed = session.frontend.catalog();
+    let options = relation
         .spec()
         .into_iter()
         .flat_map(|spec| spec.options.values().chain(spec.encode_options.values()));
-    let uncommitted = options.filter_map(|value| own.secrets.get_key_value(secret_name(value)?));
-    let secrets = uncommitted
-        .filter(|(name, secret)| committed.secrets.get(*name) != Some(secret))
-        .map(|(n, s)| (n.clone(), s.clone()));
-    let transaction = *session.transaction.staging.get_or_insert_with(random::next_u64);
-    Ok(StagingOwner {
-        node: session.frontend.node(),
-        transaction,
-        secrets: secrets.collect(),
-        replaces: None,
-    })
+    let named = options.filter_map(|value| own.secrets.get_key_value(secret_name(value)?));
+    let uncommitted = named.filter(|(name, secret)| committed.secrets.get(*name) != Some(secret));
+    uncommitted.map(|(name, secret)| (name.clone(), secret.clone())).collect()
 }
 
 /// Whether `columns` are compatible with the stored ones.

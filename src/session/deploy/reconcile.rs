@@ -1,8 +1,9 @@
 //! Runs the statements that bring a database to what files define, and reports them.
 
 use super::desired::{DesiredObject, DesiredObjects, ScopedStatement};
-use crate::ddl::replace::{ObjectAction, ObjectEffect, Redefinition, redefine_view};
+use crate::ddl::replace::redefine_view;
 use crate::outcome::Notice;
+use crate::replacement::{ObjectAction, ObjectEffect, Redefinition};
 use crate::run::admin::CommandOutput;
 use crate::run::run_text;
 use crate::session::Session;

@@ -2,6 +2,7 @@
 //! immediately.
 
 mod introspection;
+mod replacement;
 
 use crate::frontend::{ClientProtocol, Frontend, FrontendLimits, FrontendParts, SessionOptions};
 use crate::meta_client::MetaClient;

@@ -2,7 +2,7 @@
 //! node finishes the swap also after a restart.
 
 use super::catch_up;
-use super::dependents::ReplacementCatalogs;
+use super::plan::ReplacementPlanner;
 use crate::ddl::{self, DdlRun, create, staging};
 use crate::frontend::{ClientProtocol, Frontend, SessionOptions};
 use crate::run::jobs;
@@ -73,11 +73,8 @@ impl DdlRun<'_> {
             )
             .with_hint("Use WAIT or CANCEL JOBS first."));
         }
-        let successor = self.bind_successor(
-            &ReplacementCatalogs::new(self.session.catalog(), replace, true),
-            &old,
-            Some(&replace.successor),
-        )?;
+        let planner = ReplacementPlanner::new(self.session, replace, self.replacement_options());
+        let successor = planner.bind_successor(self.session, &old, Some(&replace.successor))?;
         let replaces = Some(PendingReplacement {
             old: old.id,
             allows_loss: self.session.variables.is_on("allow_state_loss"),

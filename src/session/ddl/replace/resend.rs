@@ -91,8 +91,16 @@ fn key_digests(
     ])
 }
 
-/// Whether a relation is an upsert sink that has the same keys over its replaced inputs. A dry run
-/// has no rows to compare.
+/// Whether the definitions allow what [`keeps_keys`] checks in the rows.
+pub(super) fn may_keep_keys(
+    session: &Session,
+    catalogs: &ReplacementCatalogs,
+    sink: &Relation,
+) -> bool {
+    key_digests(session, catalogs, sink).is_some()
+}
+
+/// Whether a relation is an upsert sink that has the same keys over its replaced inputs.
 pub(super) async fn keeps_keys(
     session: &Session,
     catalogs: &ReplacementCatalogs,
@@ -100,9 +108,7 @@ pub(super) async fn keeps_keys(
     cancel: &CancelToken,
 ) -> Result<bool> {
     let Some(sides) = key_digests(session, catalogs, sink) else { return Ok(false) };
-    if session.view.is_dry_run() {
-        return Ok(true);
-    }
+
     commit::flush(session, cancel).await?;
     let point = query::latest(session, &[sides[0].reads.as_slice(), &sides[1].reads].concat())?;
     let mut digests = Vec::new();

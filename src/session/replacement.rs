@@ -1,0 +1,64 @@
+//! What a transaction keeps of its replacements, for APPLY.
+
+use crate::outcome::Notice;
+use eddyline_protocol::{LostState, Relation, RelationKind};
+
+/// What a replacement does to a relation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ObjectAction {
+    /// The statement names it.
+    Replace,
+    Keep,
+    Rebuild,
+}
+
+/// One relation that a replacement affects.
+#[derive(Clone, Debug)]
+pub(crate) struct ObjectEffect {
+    pub action: ObjectAction,
+    pub kind: RelationKind,
+    pub is_domain: bool,
+    pub qualified_name: String,
+    pub name: String,
+    /// Why it is rebuilt.
+    pub reason: String,
+    /// State that starts anew.
+    pub lost: Vec<LostState>,
+}
+
+impl ObjectEffect {
+    pub fn new(action: ObjectAction, relation: &Relation) -> Self {
+        ObjectEffect {
+            action,
+            kind: relation.kind(),
+            is_domain: relation.as_domain().is_some(),
+            qualified_name: relation.qualified_name(),
+            name: relation.name.clone(),
+            reason: String::new(),
+            lost: Vec::new(),
+        }
+    }
+
+    pub fn notice(&self) -> Option<Notice> {
+        let object = format!("{} \"{}\"", self.kind.name(), self.name);
+        if !self.lost.is_empty() {
+            let verb =
+                if self.action == ObjectAction::Keep { "loses" } else { "starts anew, without" };
+            return Some(Notice::warning(
+                "01000",
+                format!("{object} {verb} {}", LostState::listed(&self.lost)),
+            ));
+        }
+        let is_noteworthy =
+            self.action == ObjectAction::Rebuild && self.kind == RelationKind::MaterializedView;
+        is_noteworthy
+            .then(|| Notice::notice(format!("{object} is rebuilt, because {}", self.reason)))
+    }
+}
+
+/// A definition that a dependent gets in the same transaction.
+pub(crate) struct Redefinition {
+    pub sql: String,
+    /// It differs from the stored one. Otherwise it is used only if the dependent must be rebuilt.
+    pub is_named: bool,
+}
