@@ -12,8 +12,8 @@ pub use environment::unknown_variables;
 
 use clap::Args;
 use eddyline_connect::access::AccessPolicy;
+use eddyline_login::tls::ClientTls;
 use eddyline_protocol::node::NodeRole;
-use eddyline_session::tls::ClientTls;
 use figment::providers::{Format, Serialized};
 use figment::{Figment, Profile};
 use raw::{RawSettings, defaults};

@@ -1,8 +1,8 @@
 //! TLS for `eddyline sql` and `eddyline ctl`: verifies the server's certificate and provides SCRAM
 //! channel binding.
 
+use eddyline_login::tls::end_point;
 use eddyline_rpc::pem;
-use eddyline_session::tls::end_point;
 use eddyline_types::Result;
 use std::future::Future;
 use std::io;

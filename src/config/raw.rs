@@ -3,7 +3,7 @@
 use super::units::{address, duration, number, size, time};
 use super::{ClusterConfig, Config, ConfigError, TlsFiles, machine};
 use eddyline_connect::access::AccessPolicy;
-use eddyline_session::tls::ClientTls;
+use eddyline_login::tls::ClientTls;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 

@@ -9,13 +9,14 @@ use eddyline_connect::cdc::CdcContext;
 use eddyline_connect::{
     ConnectorResources, ReaderStart, SecretVault, SinkWriterParams, open_when_allowed,
 };
+use eddyline_ddl::cdc_host;
 use eddyline_env::clock;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::fault::RelationFault;
 use eddyline_protocol::{Catalog, Relation};
 use eddyline_raft_meta::MetaHandle;
 use eddyline_session::{
-    AuthorizedConnector, ConnectorAuthorizer, Frontend, cdc_host, current_defaults, open_table_sink,
+    AuthorizedConnector, ConnectorAuthorizer, Frontend, current_defaults, open_table_sink,
 };
 use eddyline_types::{Error, ObjectId, Result};
 use std::sync::Arc;
@@ -182,10 +183,9 @@ pub(super) fn alter_sink(
                     .await
                 }
                 SinkRequest::AddColumns => {
-                    frontend
-                        .ok_or_else(|| Error::unavailable("the node is starting"))?
-                        .add_sink_columns(sink)
-                        .await
+                    let frontend =
+                        frontend.ok_or_else(|| Error::unavailable("the node is starting"))?;
+                    eddyline_ddl::add_sink_columns(&frontend, sink).await
                 }
             }
         })

@@ -19,6 +19,7 @@ use crate::config::Config;
 use anyhow::{Context, Result};
 use eddyline_actors::{CompactionConfig, SharedSegments, StreamWorker, WorkerConfig};
 use eddyline_env::spawn;
+use eddyline_login::tls::ServerTls;
 use eddyline_objects::ObjectStorage;
 use eddyline_protocol::StoreVersion;
 use eddyline_protocol::control::{DmlChanges, DmlSink, WriteReceipt};
@@ -26,7 +27,6 @@ use eddyline_protocol::node::NodeRole;
 use eddyline_raft_meta::MetaHandle;
 use eddyline_raft_meta::cluster::control_stream::follow_leader;
 use eddyline_rpc::RpcTransport;
-use eddyline_session::tls::ServerTls;
 use eddyline_session::{Frontend, FrontendLimits, FrontendParts, RaftMetaClient};
 use eddyline_store::{Store, StoreConfig};
 use eddyline_types::{Error, NodeId, ObjectId, SqlState};
@@ -291,6 +291,7 @@ impl CoreBuilder<'_> {
             ..FrontendLimits::default()
         };
         let parts = FrontendParts {
+            ddl: &eddyline_ddl::Ddl,
             shared_segments: self.shared_segments.clone(),
             node: *node,
             limits,
@@ -427,10 +428,10 @@ impl Core {
             Box::pin(FrontendGuard::new(lent, frontend.clone()).keep()),
         );
         if !config.read_only {
-            frontend.drop_temporary(None);
+            eddyline_ddl::resume(&frontend);
         }
         if assembly.has(NodeRole::Frontend) && !config.read_only {
-            frontend.finish_upgrade().await.map_err(plain)?;
+            eddyline_ddl::finish_upgrade(&frontend).await.map_err(plain)?;
         }
         let CoreBuilder {
             base: NodeContext { node, roles, meta, ownership, peers, .. },

@@ -13,8 +13,8 @@ use crate::session::{SessionFactory, StatementSignature, WireSession};
 use crate::wire::{Disconnect, PortalRows, WireStream};
 use bytes::Bytes;
 use eddyline_env::clock;
-use eddyline_session::scram::ScramExchange;
-use eddyline_session::tls::TlsIdentity;
+use eddyline_login::scram::ScramExchange;
+use eddyline_login::tls::TlsIdentity;
 use eddyline_session::{
     CancelKey, ClientProtocol, CommandTag, CopyIn, SessionOptions, StatementOutcome,
     TransactionStatus,

@@ -4,12 +4,13 @@
 use crate::encode::TextSettings;
 use arrow::array::ArrayRef;
 use arrow::datatypes::{DataType, SchemaRef};
-use eddyline_session::scram::ScramExchange;
-use eddyline_session::tls::ServerTls;
+use eddyline_login::scram::ScramExchange;
+use eddyline_login::throttle::LoginPermit;
+use eddyline_login::tls::ServerTls;
 use eddyline_session::{
     CancelKey, ClientMemoryAccount, ClientMemoryBudget, ClientProtocol, CopyIn, Frontend,
-    LoginPermit, PreparedStatement, RowStream, Session, SessionInbox, SessionOptions,
-    SessionStatement, StatementOutcome, SuspendedStatement, TimeLimit, TransactionStatus,
+    PreparedStatement, RowStream, Session, SessionInbox, SessionOptions, SessionStatement,
+    StatementOutcome, SuspendedStatement, TimeLimit, TransactionStatus,
 };
 use eddyline_types::{Error, Result, SqlState};
 use std::future::Future;

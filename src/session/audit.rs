@@ -13,7 +13,7 @@ const MAX_STATEMENT_BYTES: usize = 1024;
 
 /// The newest events of a node.
 #[derive(Default)]
-pub(crate) struct AuditLog(Mutex<VecDeque<AuditRow>>);
+pub struct AuditLog(Mutex<VecDeque<AuditRow>>);
 
 impl AuditLog {
     /// Records a successful or failed login.

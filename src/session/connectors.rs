@@ -47,7 +47,7 @@ impl ConnectorAuthorizer<'_> {
     }
 
     /// The same for a connector that had other options before.
-    pub(crate) fn altered(
+    pub fn altered(
         &self,
         relation: &Relation,
         spec: &ConnectorSpec,

@@ -61,10 +61,7 @@ impl Session {
     }
 
     /// A source's schema and the name of its encoding.
-    pub(crate) async fn infer_schema(
-        &self,
-        spec: &ConnectorSpec,
-    ) -> Result<(InferredSchema, String)> {
+    pub async fn infer_schema(&self, spec: &ConnectorSpec) -> Result<(InferredSchema, String)> {
         let AuthorizedConnector { spec, redactor, access } = self.own_connector(spec)?;
         redactor.result(Box::pin(eddyline_connect::infer_schema(&spec, &access)).await)
     }

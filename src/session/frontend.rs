@@ -3,6 +3,7 @@
 use crate::audit::AuditLog;
 use crate::budget::ClientMemoryBudget;
 use crate::control::NotificationRelay;
+use crate::ddl_executor::DdlExecutor;
 use crate::health::{FreshnessTargets, HealthCache};
 use crate::login::LoginState;
 use crate::meta_client::MetaClient;
@@ -12,11 +13,11 @@ use crate::run::idempotency::IdempotencySweeps;
 use crate::sequences::SequenceCache;
 use crate::session::{CancelKey, Session};
 use crate::session_catalog::DatabaseCatalogs;
-use crate::tls::ServerTls;
 use crate::variables::SessionVariables;
 use crate::write::request::AsynchronousCommits;
 use eddyline_connect::SecretVault;
 use eddyline_connect::access::AccessPolicy;
+use eddyline_login::tls::ServerTls;
 use eddyline_protocol::control::{DmlSink, StatsByJob};
 use eddyline_protocol::{Catalog, Frontiers};
 use eddyline_serving::health::HealthMonitor;
@@ -97,6 +98,8 @@ pub struct FrontendParts {
     pub limits: FrontendLimits,
     /// Meta: a [`crate::RaftMetaClient`] around `eddyline_raft_meta::MetaHandle`.
     pub coordinator: Arc<dyn MetaClient>,
+    /// Runs DDL.
+    pub ddl: &'static dyn DdlExecutor,
     /// The state store.
     pub store: Store,
     /// Where INSERT, UPDATE and DELETE go.
@@ -156,6 +159,7 @@ pub struct Frontend {
 }
 
 struct FrontendInner {
+    ddl: &'static dyn DdlExecutor,
     node: NodeId,
     limits: FrontendLimits,
     coordinator: Arc<dyn MetaClient>,
@@ -209,6 +213,7 @@ impl Frontend {
         let sequence_cache = Arc::new(SequenceCache::new(coordinator.clone()));
         let budget = ClientMemoryBudget::new(limits.client_memory_bytes);
         let inner = FrontendInner {
+            ddl: parts.ddl,
             budget,
             audit,
             health: HealthCache::default(),
@@ -252,6 +257,10 @@ impl Frontend {
         Ok(by_user[&options.user].clone())
     }
 
+    pub(crate) fn ddl(&self) -> &'static dyn DdlExecutor {
+        self.inner.ddl
+    }
+
     pub(crate) fn shared_plans(&self) -> &SharedPlans {
         &self.inner.shared_plans
     }
@@ -266,7 +275,7 @@ impl Frontend {
         &self.inner.budget
     }
 
-    pub(crate) fn node(&self) -> NodeId {
+    pub fn node(&self) -> NodeId {
         self.inner.node
     }
 
@@ -351,18 +360,18 @@ impl Frontend {
     }
 
     /// The statistics of all nodes, also on a compute node, where automatic schema changes run.
-    pub(crate) async fn cluster_stats(&self) -> Arc<dyn SystemState> {
+    pub async fn cluster_stats(&self) -> Arc<dyn SystemState> {
         self.inner.system.fetch_cluster().await.unwrap_or_else(|| self.inner.system.clone())
     }
 
     /// [`Frontend::cluster_stats`], bypassing a frontend's cache.
-    pub(crate) async fn refreshed_cluster_stats(&self) -> Arc<dyn SystemState> {
+    pub async fn refreshed_cluster_stats(&self) -> Arc<dyn SystemState> {
         self.inner.system.refresh().await;
         self.cluster_stats().await
     }
 
     /// A job's output row count, as last reported to this node.
-    pub(crate) fn rows_out(&self, job: JobId) -> u64 {
+    pub fn rows_out(&self, job: JobId) -> u64 {
         self.inner.system.job_stats().get(&job).map_or(0, |figures| figures.rows_out)
     }
 
@@ -398,11 +407,11 @@ impl Frontend {
             .all(|job| catalog.may_see_failure(user, job.into()))
     }
 
-    pub(crate) fn coordinator(&self) -> &Arc<dyn MetaClient> {
+    pub fn coordinator(&self) -> &Arc<dyn MetaClient> {
         &self.inner.coordinator
     }
 
-    pub(crate) fn sequence_cache(&self) -> &Arc<SequenceCache> {
+    pub fn sequence_cache(&self) -> &Arc<SequenceCache> {
         &self.inner.sequence_cache
     }
 
@@ -423,7 +432,7 @@ impl Frontend {
         self.inner.system.sinks()
     }
 
-    pub(crate) fn audit(&self) -> &AuditLog {
+    pub fn audit(&self) -> &AuditLog {
         &self.inner.audit
     }
 
@@ -435,7 +444,7 @@ impl Frontend {
         &self.inner.dml
     }
 
-    pub(crate) fn altering(&self) -> &parking_lot::Mutex<std::collections::BTreeSet<ObjectId>> {
+    pub fn altering(&self) -> &parking_lot::Mutex<std::collections::BTreeSet<ObjectId>> {
         &self.inner.altering
     }
 
@@ -447,11 +456,11 @@ impl Frontend {
         &self.inner.asynchronous_commits
     }
 
-    pub(crate) fn vault(&self) -> &SecretVault {
+    pub fn vault(&self) -> &SecretVault {
         &self.inner.vault
     }
 
-    pub(crate) fn registry(&self) -> &Arc<SessionRegistry> {
+    pub fn registry(&self) -> &Arc<SessionRegistry> {
         &self.inner.registry
     }
 }

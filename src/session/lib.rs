@@ -2,10 +2,8 @@
 //! batches and notices.
 //!
 //! Reading order: [`frontend`] (shared state), [`session`] (one client), [`prepared`] (binding),
-//! [`run`] (execution), `write` (DML), `ddl` and `session_catalog`, [`transaction`], `control`
-//! (advisory locks, NOTIFY), [`variables`], [`outcome`] (results), `meta_client`, `registry` (open
-//! sessions), [`feeds`], [`budget`] (client memory), `audit`, and for authentication [`login`],
-//! [`scram`], `tokens`, `login_throttle` and [`tls`].
+//! [`run`] (execution), [`write`](mod@write) (DML), [`transaction`], [`outcome`] (results). DDL runs in the
+//! crate above, behind a [`DdlExecutor`].
 //! This crate speaks no protocol: parameters come in as Arrow arrays of one row, results go out as
 //! Arrow batches. See docs/decisions/0004-session-crate.md.
 
@@ -14,19 +12,16 @@
 
 mod audit;
 pub mod budget;
-mod cdc_host;
-mod connectors;
+pub mod connectors;
 mod control;
-mod ddl;
+mod ddl_executor;
 mod deadline;
 mod defaults;
-mod deploy;
 pub mod feeds;
 mod file_functions;
 pub mod frontend;
 mod health;
 pub mod login;
-pub mod login_throttle;
 pub mod meta;
 pub mod meta_client;
 pub mod outcome;
@@ -37,8 +32,6 @@ pub mod prepared;
 mod registry;
 pub mod replacement;
 pub mod run;
-mod schema_following;
-pub mod scram;
 mod sequences;
 pub mod session;
 mod session_catalog;
@@ -46,23 +39,18 @@ mod source_preview;
 mod statistics;
 mod table_sink;
 mod temporary;
-#[cfg(test)]
-mod testing;
 mod tickets;
 mod time_zone;
-pub mod tls;
-mod tokens;
 pub mod transaction;
 mod transaction_modes;
-mod upgrade;
 mod variable_specs;
 pub mod variables;
-mod write;
+pub mod write;
 
 pub use budget::{ClientMemoryAccount, ClientMemoryBudget, MemoryCharge};
-pub use cdc_host::cdc_host;
 pub use connectors::{AuthorizedConnector, ConnectorAuthorizer};
 pub use control::advisory::advisory_lock_table;
+pub use ddl_executor::DdlExecutor;
 pub use defaults::{column_defaults, current_defaults};
 pub use eddyline_serving::feed::{ChangeBatch, FeedEvent, FeedStart as FeedFrom};
 pub use eddyline_serving::health::{HealthReport, ObjectHealth, label as relation_label};
@@ -78,7 +66,6 @@ pub use frontend::{
     ClientProtocol, DATABASE, Frontend, FrontendLimits, FrontendParts, SessionInfo, SessionOptions,
 };
 pub use login::LoginCredentials;
-pub use login_throttle::LoginPermit;
 pub use meta::{RaftMetaClient, RunningConnectors};
 pub use meta_client::MetaClient;
 pub use outcome::{CommandTag, Notice, NoticeSeverity, RowStream, StatementOutcome};

@@ -1,10 +1,10 @@
 //! Authentication. It is off until the first user gets a password, and then required of every user.
 
 use crate::frontend::{ClientProtocol, Frontend};
-use crate::login_throttle::{LoginPermit, LoginThrottle};
-use crate::scram::{ScramExchange, ScramVerifier};
-use crate::tokens;
 use eddyline_env::{clock, spawn};
+use eddyline_login::scram::{ScramExchange, ScramVerifier};
+use eddyline_login::throttle::{LoginPermit, LoginThrottle};
+use eddyline_login::tokens;
 use eddyline_protocol::Catalog;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::privileges::Privilege;

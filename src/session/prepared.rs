@@ -26,6 +26,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+/// The columns of the answers to CREATE TOKEN and VERIFY TABLE.
+pub const TOKEN_COLUMNS: [&str; 1] = ["token"];
+pub const VERIFY_TABLE_COLUMNS: [&str; 2] = ["difference", "key"];
+
 /// A bound statement. It may be executed any number of times; when the catalog has changed since,
 /// `execute` binds it again.
 #[derive(Debug)]
@@ -181,7 +185,7 @@ fn changed_type() -> Error {
 }
 
 /// The catalog, settings and user that a statement is bound with.
-pub(crate) struct BindEnvironment<'a> {
+pub struct BindEnvironment<'a> {
     session: &'a Session,
     frontend: Frontend,
     catalog: Arc<Catalog>,
@@ -402,16 +406,11 @@ impl<'a> BindEnvironment<'a> {
                     .filter(|names| !names.is_empty())
                     .map(text_columns),
             ),
-            BoundStatement::CreateToken(_) => {
-                (Vec::new(), Some(text_columns(&crate::tokens::COLUMNS)))
-            }
+            BoundStatement::CreateToken(_) => (Vec::new(), Some(text_columns(&TOKEN_COLUMNS))),
             BoundStatement::Cdc(statement) => {
                 let is_verify =
                     matches!(**statement, eddyline_sql::statement::CdcStatement::Verify { .. });
-                (
-                    Vec::new(),
-                    is_verify.then(|| text_columns(&crate::run::cdc::VERIFY_TABLE_COLUMNS)),
-                )
+                (Vec::new(), is_verify.then(|| text_columns(&VERIFY_TABLE_COLUMNS)))
             }
             BoundStatement::Execute { name, .. } => {
                 let named = self.session.prepared_as(name)?;

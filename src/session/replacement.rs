@@ -5,7 +5,7 @@ use eddyline_protocol::{LostState, Relation, RelationKind};
 
 /// What a replacement does to a relation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ObjectAction {
+pub enum ObjectAction {
     /// The statement names it.
     Replace,
     Keep,
@@ -14,7 +14,7 @@ pub(crate) enum ObjectAction {
 
 /// One relation that a replacement affects.
 #[derive(Clone, Debug)]
-pub(crate) struct ObjectEffect {
+pub struct ObjectEffect {
     pub action: ObjectAction,
     pub kind: RelationKind,
     pub is_domain: bool,
@@ -57,7 +57,7 @@ impl ObjectEffect {
 }
 
 /// A definition that a dependent gets in the same transaction.
-pub(crate) struct Redefinition {
+pub struct Redefinition {
     pub sql: String,
     /// It differs from the stored one. Otherwise it is used only if the dependent must be rebuilt.
     pub is_named: bool,

@@ -26,7 +26,7 @@ struct CachedSequenceBlock {
 }
 
 /// The blocks that this frontend has reserved.
-pub(crate) struct SequenceCache {
+pub struct SequenceCache {
     coordinator: Arc<dyn MetaClient>,
     open: Mutex<BTreeMap<ObjectId, Arc<tokio::sync::Mutex<CachedSequenceBlock>>>>,
 }

@@ -99,11 +99,11 @@ impl SessionStatement {
         self.parsed.ignores_dimensions(number)
     }
 
-    pub(crate) fn parsed(&self) -> &ParsedStatement {
+    pub fn parsed(&self) -> &ParsedStatement {
         &self.parsed
     }
 
-    pub(crate) fn of(parsed: ParsedStatement) -> Self {
+    pub fn of(parsed: ParsedStatement) -> Self {
         SessionStatement { parsed: Arc::new(parsed), _held: None }
     }
 
@@ -114,23 +114,23 @@ impl SessionStatement {
 
 /// The state of one client connection or HTTP request.
 pub struct Session {
-    pub(crate) frontend: Frontend,
-    pub(crate) entry: Arc<SessionEntry>,
-    pub(crate) account: ClientMemoryAccount,
-    pub(crate) variables: SessionVariables,
+    pub frontend: Frontend,
+    pub entry: Arc<SessionEntry>,
+    pub account: ClientMemoryAccount,
+    pub variables: SessionVariables,
     /// The schema of its temporary tables, if it has any.
     pub(crate) temporary: String,
     /// The running statement's `set_config` calls, applied when it succeeds.
     pub(crate) setting_changes: SettingChanges,
     /// The state of `currval` and `lastval`.
-    pub(crate) numbers: Arc<SessionSequences>,
-    pub(crate) transaction: SessionTransaction,
+    pub numbers: Arc<SessionSequences>,
+    pub transaction: SessionTransaction,
     /// The catalog, including uncommitted DDL.
-    pub(crate) view: Arc<SessionCatalog>,
+    pub view: Arc<SessionCatalog>,
     /// Advisory locks and notifications.
     pub(crate) control: Arc<SessionControl>,
     /// Notices from implicit commits, sent with the next result.
-    pub(crate) notices: Vec<Notice>,
+    pub notices: Vec<Notice>,
     /// PREPARE name AS ...
     pub(crate) named: BTreeMap<String, NamedStatement>,
     pub(crate) plans: PlanCache,
@@ -140,7 +140,7 @@ pub struct Session {
     pub(crate) feeds: BTreeMap<String, FeedCursor>,
     pub(crate) wire_statements: WireStatements,
     /// Those of the running statement.
-    pub(crate) dependencies: Option<PlanDependencies>,
+    pub dependencies: Option<PlanDependencies>,
     /// The COPY FROM STDIN that waits for its rows, with the catalog that it was bound in.
     pub(crate) pending_copy: Option<(SessionStatement, Arc<Catalog>)>,
     /// The frontiers already read, to detect a rollback past them.
@@ -153,8 +153,8 @@ pub struct Session {
 impl Drop for Session {
     fn drop(&mut self) {
         self.control.reset();
-        if self.transaction.staging.is_some() {
-            self.frontend.discard_staged(self.transaction.staging, Duration::ZERO);
+        if let Some(transaction) = self.transaction.staging {
+            self.frontend.ddl().abandon(&self.frontend, transaction);
         }
         self.frontend.drop_temporary(Some(&self.stored_temporary()));
         self.frontend.registry().close(self.entry.key().process_id);
@@ -245,7 +245,7 @@ impl Session {
     }
 
     /// A connector's options with the values of the secrets that they name.
-    pub(crate) fn with_secrets(&self, spec: &ConnectorSpec) -> Result<ConnectorSpec> {
+    pub fn with_secrets(&self, spec: &ConnectorSpec) -> Result<ConnectorSpec> {
         self.frontend.vault().reveal(spec, &self.view.stored().secrets)
     }
 
@@ -467,7 +467,7 @@ impl Session {
     }
 
     /// Begins an implicit transaction unless one is open, and says whether it did.
-    pub(crate) fn begin_autocommit(&mut self) -> bool {
+    pub fn begin_autocommit(&mut self) -> bool {
         let is_new = !self.transaction.is_open();
         if is_new {
             self.transaction.begin_implicit(self.is_read_only(), self.isolation());

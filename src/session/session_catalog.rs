@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 /// The committed catalog by database. Shared by all sessions.
 #[derive(Default)]
-pub(crate) struct DatabaseCatalogs {
+pub struct DatabaseCatalogs {
     projected: Mutex<(Arc<Catalog>, HashMap<String, Arc<Catalog>>)>,
     /// By database. Printing a definition may plan it twice.
     printed: Mutex<HashMap<String, HashMap<ObjectId, PrintedDefinition>>>,
@@ -43,7 +43,7 @@ impl DatabaseCatalogs {
 }
 
 /// The committed catalog overlaid with a session's uncommitted DDL.
-pub(crate) struct SessionCatalog {
+pub struct SessionCatalog {
     coordinator: Arc<dyn MetaClient>,
     projections: Arc<DatabaseCatalogs>,
     database: String,
@@ -263,7 +263,7 @@ impl SessionCatalog {
 }
 
 /// See [`SessionCatalog::dry_run`].
-pub(crate) struct DryRunGuard {
+pub struct DryRunGuard {
     catalog: Arc<SessionCatalog>,
     kept: usize,
 }

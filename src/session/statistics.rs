@@ -27,7 +27,7 @@ impl Session {
         .ok()
     }
 
-    pub(crate) fn is_large(&self, relation: ObjectId) -> bool {
+    pub fn is_large(&self, relation: ObjectId) -> bool {
         self.latest_reader(relation)
             .is_some_and(|reader| reader.row_versions().is_ok_and(|rows| rows as f64 >= MIN_ROWS))
     }
@@ -47,7 +47,7 @@ impl Session {
     }
 
     /// A failure only leaves the planner without statistics. Whoever reads the relation reports it.
-    pub(crate) async fn sample(&self, relations: &BTreeSet<ObjectId>) {
+    pub async fn sample(&self, relations: &BTreeSet<ObjectId>) {
         let readers =
             Vec::from_iter(relations.iter().filter_map(|relation| self.latest_reader(*relation)));
         let loads = Vec::from_iter(

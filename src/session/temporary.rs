@@ -31,14 +31,8 @@ pub(crate) async fn drop_schema(coordinator: &dyn MetaClient, schema: &str) -> R
 }
 
 impl Frontend {
-    /// Drops one session's temporary schema in the background; with `None`, all temporary and
-    /// staged relations of this node.
+    /// Drops one session's temporary schema in the background; with `None`, those of this node.
     pub fn drop_temporary(&self, of: Option<&str>) {
-        if of.is_none() {
-            self.discard_staged(None, std::time::Duration::ZERO);
-            self.restore_all_connector_columns();
-            self.resume_replacements();
-        }
         let catalog = self.catalog();
         let prefix = prefix(self.node());
         let wanted = |s: &&String| {

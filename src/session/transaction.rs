@@ -49,21 +49,21 @@ pub struct SessionTransaction {
     pub(crate) read_log: Option<Arc<ReadLog>>,
     /// Tables that it has read ahead of their last checkpoint.
     pub(crate) read_early: BTreeSet<ObjectId>,
-    pub(crate) deferred: DeferredConstraints,
+    pub deferred: DeferredConstraints,
     /// The ID under which it stages relations, assigned on first use.
-    pub(crate) staging: Option<u64>,
+    pub staging: Option<u64>,
     /// Closes when the transaction ends, in whatever way.
-    pub(crate) lifetime: std::sync::OnceLock<tokio::sync::watch::Sender<()>>,
+    pub lifetime: std::sync::OnceLock<tokio::sync::watch::Sender<()>>,
     /// Its staged relations, which no other session can write.
-    pub(crate) created: Vec<ObjectId>,
+    pub created: Vec<ObjectId>,
     /// Tables with ON COMMIT DROP.
-    pub(crate) dropped_at_commit: Vec<ObjectId>,
+    pub dropped_at_commit: Vec<ObjectId>,
     /// What its replacements do to each relation.
-    pub(crate) effects: Vec<crate::replacement::ObjectEffect>,
+    pub effects: Vec<crate::replacement::ObjectEffect>,
     /// The definitions that APPLY has for dependents of what it replaces, by qualified name.
-    pub(crate) redefinitions: BTreeMap<String, crate::replacement::Redefinition>,
+    pub redefinitions: BTreeMap<String, crate::replacement::Redefinition>,
     /// Tables locked against other writers.
-    pub(crate) exclusive: BTreeSet<ObjectId>,
+    pub exclusive: BTreeSet<ObjectId>,
     /// What its rows do to the watermarks of their tables.
     pub(crate) watermark: eddyline_protocol::watermark::WatermarkEffect,
 }

@@ -19,7 +19,7 @@ impl Session {
     }
 
     /// Refuses a command in a read-only transaction.
-    pub(crate) fn check_writable(&self, command: &str) -> Result<()> {
+    pub fn check_writable(&self, command: &str) -> Result<()> {
         if self.is_read_only() {
             return Err(Error::user(
                 SqlState::READ_ONLY_TRANSACTION,
@@ -30,7 +30,7 @@ impl Session {
     }
 
     /// The same for DML. As in PostgreSQL, temporary tables are always writable.
-    pub(crate) fn check_table_writable(&self, table: ObjectId, command: &str) -> Result<()> {
+    pub fn check_table_writable(&self, table: ObjectId, command: &str) -> Result<()> {
         let is_temporary =
             || self.view.stored().relations.get(&table).is_some_and(|r| r.is_temporary());
         self.check_writable(command)

@@ -6,8 +6,8 @@
 /// The files that show or copy a hint.
 const SHOW_HINTS: &[&str] = &[
     "src/connect/connectors/database/cdc/evolution.rs",
-    "src/connect/lib.rs",
     "src/connect/common/redact.rs",
+    "src/connect/source/mod.rs",
     "src/formats/convert/column.rs",
     "src/http/failure.rs",
     "src/node/mod.rs",

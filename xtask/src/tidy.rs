@@ -27,7 +27,9 @@ pub(crate) const LAYERS: &[(&str, u32)] = &[
     ("raft_meta", 4),
     ("actors", 6),
     ("serving", 4),
+    ("login", 3),
     ("session", 7),
+    ("ddl", 8),
     ("pgwire", 8),
     ("http", 8),
 ];
@@ -50,7 +52,7 @@ const HOMES: &[(&str, &[&str])] = &[
     ("rdkafka", &["connect"]),
     ("reqwest", &["objects", "iceberg", "connect"]),
     ("mysql_async", &["connect"]),
-    ("ring", &["connect", "session"]),
+    ("ring", &["connect", "login", "session"]),
     ("datafusion", &["expr", "sql", "serving", "operators"]),
     ("datafusion-proto", &["expr"]),
     ("metrics-exporter-prometheus", &["env"]),

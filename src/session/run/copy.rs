@@ -424,6 +424,6 @@ fn bind_copy(session: &Session, statement: &SessionStatement) -> Result<CopyIn> 
 }
 
 /// An identifier in double quotes.
-pub(crate) fn quoted(name: &str) -> String {
+pub fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }

@@ -158,7 +158,7 @@ pub(crate) async fn internal_table(frontend: &Frontend, name: &str) -> Result<Ar
 }
 
 /// An internal session with synchronous commit.
-pub(crate) fn internal_session(frontend: &Frontend, database: &str) -> Result<Session> {
+pub fn internal_session(frontend: &Frontend, database: &str) -> Result<Session> {
     let options = SessionOptions {
         protocol: ClientProtocol::Http,
         user: ROOT.into(),
@@ -202,7 +202,7 @@ fn sweep(frontend: &Frontend, keys: &Relation) {
 }
 
 /// Drops the keys of tables that are gone, in the background.
-pub(crate) fn forget_dropped(frontend: &Frontend) {
+pub fn forget_dropped(frontend: &Frontend) {
     let catalog = frontend.catalog();
     let is_left = |keys: &Relation| {
         let of = keys.name.strip_prefix("of_").and_then(|id| id.parse().ok()).map(ObjectId);

@@ -1,32 +1,22 @@
 //! Executes bound statements, with one module per kind.
 //!
-//! `query` (SELECT), `admin` (commands without a plan), `jobs` (background DDL), `recover`,
-//! `failures` (redaction of job errors), `cdc`, `copy`, `settings` (SET, SHOW, EXPLAIN), `control`
-//! (transaction control), `named_statements` (PREPARE, EXECUTE), `cursor`, `subscribe`, `lookup`
-//! (reads by key), `idempotency` (retried inserts), `store` (VERIFY STORE, VACUUM FULL).
-//! Writes are in `crate::write`, DDL is in `crate::ddl`.
+//! `query` (SELECT), `failures` (redaction of job errors), `copy`, `settings` (SET, SHOW, EXPLAIN),
+//! `control` (transaction control), `named_statements` (PREPARE, EXECUTE), `cursor`, `subscribe`,
+//! `lookup` (reads by key), `idempotency` (retried inserts). Writes are in `crate::write`. DDL goes to
+//! the [`crate::DdlExecutor`].
 
-pub(crate) mod admin;
-pub mod cdc;
 pub(crate) mod control;
 pub mod copy;
 pub mod cursor;
 pub(crate) mod failures;
 pub mod idempotency;
-pub mod jobs;
 pub mod lookup;
 pub mod named_statements;
 pub mod query;
-pub mod recover;
-pub mod roles;
 pub mod settings;
-pub mod store;
 pub mod subscribe;
 mod vectors;
 
-use crate::ddl;
-use crate::ddl::create::with_inferred_columns;
-use crate::ddl::database::drop_database;
 use crate::outcome::{CommandTag, Notice, StatementOutcome};
 use crate::prepared::{BindEnvironment, PreparedStatement};
 use crate::session::Session;
@@ -153,11 +143,14 @@ impl Retryable for StatementRun<'_> {
 /// it: it acts on, or waits for, what is committed.
 fn runs_alone(session: &Session, bound: &BoundStatement) -> bool {
     match bound {
-        BoundStatement::CreateRelation(create) => ddl::create::is_in_background(session, create),
-        BoundStatement::Ddl(ddl) => match ddl.steps.as_slice() {
-            [DdlStep::Replace(replace)] => ddl::replace::background::is_requested(session, replace),
-            steps => matches!(steps, [DdlStep::Change(CatalogChange::CreateDatabase { .. })]),
-        },
+        BoundStatement::Ddl(ddl)
+            if matches!(ddl.steps[..], [DdlStep::Change(CatalogChange::CreateDatabase { .. })]) =>
+        {
+            true
+        }
+        BoundStatement::CreateRelation(_) | BoundStatement::Ddl(_) => {
+            session.frontend.ddl().runs_in_background(session, bound)
+        }
         BoundStatement::Cdc(statement) => {
             matches!(**statement, eddyline_sql::statement::CdcStatement::Verify { .. })
         }
@@ -215,22 +208,18 @@ async fn run_bound(
         S::Query(select) => query::select(session, select, parameters, cancel).await,
         S::Compound(parts) => Box::pin(compound::run(session, parts, parameters, cancel)).await,
         S::Dml(dml) => statement::run(session, dml, parameters, cancel).await,
-        S::CreateRelation(create) => Box::pin(ddl::create_one(session, create, cancel)).await,
-        S::Ddl(statement) => Box::pin(ddl::run(session, statement, parameters, cancel)).await,
-        S::DropDatabase { name, is_forced } => {
-            drop_database(session, name, *is_forced, cancel).await
-        }
-        S::FindColumns { spec, create } => {
-            with_inferred_columns(session, spec, create, cancel).await
-        }
-        S::RefreshSchema(relation) => ddl::create::refresh_schema(session, relation, cancel).await,
-        S::Cdc(statement) => Box::pin(cdc::run(session, statement, cancel)).await,
-        S::SetRole(role) => roles::set(session, role, cancel).await,
-        S::CreateToken(token) => crate::tokens::create(session, token, cancel).await,
+        S::CreateRelation(_)
+        | S::Ddl(_)
+        | S::DropDatabase { .. }
+        | S::FindColumns { .. }
+        | S::RefreshSchema(_)
+        | S::Cdc(_)
+        | S::SetRole(_)
+        | S::CreateToken(_)
+        | S::SetSecret { .. }
+        | S::Admin(_) => session.frontend.ddl().run(session, bound, parameters, cancel).await,
         S::Replay { errors, spec, into } => copy::replay(session, errors, spec, into, cancel).await,
-        S::SetSecret { name, value, replace, if_not_exists } => {
-            ddl::set_secret(session, name, value, *replace, *if_not_exists, cancel).await
-        }
+
         S::CopyIn(copy) => copy::start_in(session, copy),
         S::InsertRows { into, rows } => copy::insert_rows(session, into, rows, cancel).await,
         S::CopyOut { query, file: Some(path), .. } => {
@@ -247,7 +236,7 @@ async fn run_bound(
         }
         S::ShowVariable { name } => settings::show(session, name),
         S::ResetVariable { name } => settings::reset(session, name.as_deref()),
-        S::Admin(command) => Box::pin(admin::run(session, command, cancel)).await,
+
         S::Transaction(statement) => control::run(session, statement, cancel).await,
         S::Prepare { name, types, statement } => {
             named_statements::prepare(session, name, types, statement, cancel).await
@@ -310,7 +299,7 @@ async fn close_cursors(session: &mut Session, name: Option<&str>) -> Result<Stat
 }
 
 /// Runs a statement that was completed with columns which only a connector knows.
-pub(crate) async fn run_text(
+pub async fn run_text(
     session: &mut Session,
     text: &str,
     cancel: &CancelToken,
@@ -320,7 +309,7 @@ pub(crate) async fn run_text(
     run_parsed(session, statement.parsed(), cancel).await
 }
 
-pub(crate) async fn run_parsed(
+pub async fn run_parsed(
     session: &mut Session,
     statement: &eddyline_sql::statement::ParsedStatement,
     cancel: &CancelToken,

@@ -131,7 +131,7 @@ async fn profiled(
 }
 
 /// A warning for each quarantined relation that is read, with the time of its rows.
-pub(crate) fn stale_warnings(point: &ReadPoint, reads: &[ObjectId]) -> Vec<Notice> {
+pub fn stale_warnings(point: &ReadPoint, reads: &[ObjectId]) -> Vec<Notice> {
     let catalog = point.catalog();
     let warning = |id: &ObjectId| {
         catalog
@@ -208,7 +208,7 @@ pub(crate) fn freshness(session: &Session) -> ReadFreshness {
 
 /// Pins a read point. Fails if earlier reads were rolled back. Views in `reads` are already
 /// expanded.
-pub(crate) async fn pin(
+pub async fn pin(
     session: &mut Session,
     reads: &[ObjectId],
     cancel: &CancelToken,
@@ -226,7 +226,7 @@ pub(crate) async fn pin_newest(
 }
 
 /// The newest rows and the transaction's own, whatever its snapshot: for checks under a lock.
-pub(crate) fn latest(session: &Session, reads: &[ObjectId]) -> Result<ReadPoint> {
+pub fn latest(session: &Session, reads: &[ObjectId]) -> Result<ReadPoint> {
     let point = session.frontend.serving().pin_in(
         &StoredView(&session.view),
         reads,

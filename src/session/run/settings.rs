@@ -202,7 +202,7 @@ fn nodes(lines: &[String], out: &mut Vec<u8>) {
 }
 
 /// A result of text columns.
-pub(crate) fn texts(
+pub fn texts(
     tag: &'static str,
     names: &[&str],
     columns: Vec<Vec<String>>,

@@ -24,7 +24,7 @@ use futures::{StreamExt, TryStreamExt};
 use std::sync::Arc;
 
 /// The size from which a statement's rows come in parts.
-pub(crate) fn part_bytes(session: &Session) -> usize {
+pub fn part_bytes(session: &Session) -> usize {
     session.frontend.serving().store().spill_bytes()
 }
 
@@ -40,7 +40,7 @@ pub(super) async fn spill(
 
 /// What is checked of the rows.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum WriteChecks {
+pub enum WriteChecks {
     /// Constraints, and conflicts with the transaction's snapshot.
     All,
     Constraints,
@@ -48,7 +48,7 @@ pub(crate) enum WriteChecks {
 }
 
 /// One statement in an open transaction.
-pub(crate) struct BulkWrite<'a> {
+pub struct BulkWrite<'a> {
     table: Arc<Relation>,
     checks: WriteChecks,
     constraints: ConstraintEnforcer<'a>,
@@ -63,7 +63,7 @@ pub(crate) struct BulkWrite<'a> {
 }
 
 /// The row count of a statement, and its rows of RETURNING.
-pub(crate) struct BulkOutcome {
+pub struct BulkOutcome {
     pub affected: u64,
     pub returned: BoxStream<'static, Result<RecordBatch>>,
 }

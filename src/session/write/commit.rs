@@ -1,10 +1,10 @@
 //! The end of a transaction: its last checks, its commit request, and the cleanup.
 
+use super::catalog_changes;
 use super::request::{
     ChangesByTable, CommitLevel, CommitRequest, settle_asynchronous, within_commit_timeout,
 };
 use super::{constraints, isolation};
-use crate::ddl::staging;
 use crate::outcome::Notice;
 use crate::session::Session;
 use crate::transaction::SessionTransaction;
@@ -16,7 +16,7 @@ use eddyline_types::{Epoch, Error, JobId, ObjectId, Result, SqlState};
 use std::collections::BTreeMap;
 
 /// Fails where a test has asked for it.
-pub(crate) fn fail_point(step: &str) -> Result<()> {
+pub fn fail_point(step: &str) -> Result<()> {
     if failpoint::hit_labelled("transaction.step", step) {
         Err(Error::unavailable(format!("fail point before {step}")))
     } else {
@@ -32,7 +32,7 @@ pub(crate) struct TransactionEnd {
 }
 
 /// If `is_own`, commits or rolls back the statement's autocommit transaction according to `result`.
-pub(crate) async fn end_autocommit<T>(
+pub async fn end_autocommit<T>(
     session: &mut Session,
     is_own: bool,
     result: Result<T>,
@@ -78,15 +78,9 @@ pub(crate) async fn end_block(
     session.cursors.retain(|_, cursor| cursor.is_held());
     let mut notices = session.control.end_transaction(is_committed).await;
     if has_ddl || staged.is_some() {
-        notices.extend(
-            Box::pin(staging::clean_up(
-                &session.frontend,
-                &before,
-                staged,
-                supersedes && is_committed,
-            ))
-            .await,
-        );
+        let has_replaced = supersedes && is_committed;
+        let frontend = &session.frontend;
+        notices.extend(frontend.ddl().clean_up(frontend, &before, staged, has_replaced).await);
     }
     committed.map(|epoch| TransactionEnd { epoch, notices })
 }
@@ -104,7 +98,7 @@ pub(crate) async fn commit_so_far(session: &mut Session, cancel: &CancelToken) -
 async fn prepare(session: &mut Session, cancel: &CancelToken) -> Result<()> {
     constraints::check_deferred(session, None, cancel).await?;
     if session.view.len() > 0 {
-        Box::pin(staging::prepare_commit(session, cancel)).await?;
+        session.frontend.ddl().prepare_commit(session, cancel).await?;
     }
     isolation::validate_reads(session, cancel).await?;
     let (catalog, transaction) = (session.view.stored(), &session.transaction);
@@ -232,7 +226,7 @@ async fn commit(
             if let CatalogChange::SetSequence { relation, .. } = c { Some(*relation) } else { None }
         })
         .collect();
-    let restarted = staging::restarted_jobs(&session.frontend.catalog(), draft, &changes);
+    let restarted = catalog_changes::restarted_jobs(&session.frontend.catalog(), draft, &changes);
     fail_point("commit")?;
     cancel.check()?;
     let committed = CommitRequest {
@@ -250,7 +244,7 @@ async fn commit(
 }
 
 /// FLUSH.
-pub(crate) async fn flush(session: &Session, cancel: &CancelToken) -> Result<()> {
+pub async fn flush(session: &Session, cancel: &CancelToken) -> Result<()> {
     cancel
         .race(within_commit_timeout(&session.frontend, session.frontend.coordinator().flush()))
         .await?;

@@ -27,7 +27,7 @@ use std::sync::Arc;
 
 /// The checks that a transaction has yet to make.
 #[derive(Clone, Default)]
-pub(crate) struct DeferredConstraints {
+pub struct DeferredConstraints {
     pending: PendingChecks,
     /// SET CONSTRAINTS: whether they are deferred, by name; `None`: all.
     modes: BTreeMap<Option<String>, bool>,
@@ -62,7 +62,7 @@ async fn run_deferred(
 }
 
 /// Makes the deferred checks: of a table that is about to be altered, or all.
-pub(crate) async fn check_deferred(
+pub async fn check_deferred(
     session: &mut Session,
     table: Option<ObjectId>,
     cancel: &CancelToken,

@@ -17,7 +17,7 @@ use eddyline_types::{Chunk, Error, ObjectId, Result, SqlState};
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
-pub(crate) fn none(session: &Session) -> LockGuard {
+pub fn none(session: &Session) -> LockGuard {
     session.frontend.no_locks(session.entry.lock_owner())
 }
 
@@ -41,7 +41,7 @@ pub(crate) async fn wait(
 
 /// Acquires a lock within `lock_timeout`. Returns whether it waited. Fails if the statement must be
 /// bound again.
-pub(crate) async fn take(
+pub async fn take(
     session: &Session,
     locks: &mut LockGuard,
     table: ObjectId,

@@ -10,14 +10,15 @@
 
 mod abandoned;
 mod actions;
-pub(crate) mod bulk;
+pub mod bulk;
+pub mod catalog_changes;
 mod checks;
-pub(crate) mod commit;
+pub mod commit;
 pub(crate) mod compound;
-pub(crate) mod constraints;
+pub mod constraints;
 pub(crate) mod isolation;
-pub(crate) mod locks;
+pub mod locks;
 pub(crate) mod plan_validity;
-pub(crate) mod request;
+pub mod request;
 pub(crate) mod retry;
-pub(crate) mod statement;
+pub mod statement;

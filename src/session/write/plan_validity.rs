@@ -6,7 +6,7 @@ use eddyline_types::{ObjectId, Result};
 use std::sync::Arc;
 
 /// What a statement's plan depends on.
-pub(crate) struct PlanDependencies {
+pub struct PlanDependencies {
     /// The catalog in which it has resolved its names.
     pub catalog: Arc<Catalog>,
     /// The stored relations that it reads or writes, until its rows are computed and locked.

@@ -28,7 +28,7 @@ pub(crate) type ChangesByTable = Vec<(ObjectId, DmlChanges)>;
 
 /// What a commit waits for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum CommitLevel {
+pub enum CommitLevel {
     /// `synchronous_commit = off`.
     Visible,
     #[default]
@@ -47,7 +47,7 @@ impl CommitLevel {
 
 /// Everything that is committed atomically.
 #[derive(Default)]
-pub(crate) struct CommitRequest {
+pub struct CommitRequest {
     pub rows: ChangesByTable,
     /// The changes of those tables in `rows` that have too many for memory. They follow in parts,
     /// behind a gate.
@@ -144,11 +144,11 @@ impl CommitRequest {
             .chain(self.restarted.iter().copied())
             .collect();
         if !self.catalog_changes.is_empty() {
-            crate::ddl::staging::stamp_added_columns(
+            super::catalog_changes::stamp_added_columns(
                 &session.frontend.catalog(),
                 &mut self.catalog_changes,
             );
-            jobs.extend(crate::ddl::staging::swapped_jobs(
+            jobs.extend(super::catalog_changes::swapped_jobs(
                 &session.frontend.catalog(),
                 &self.catalog_changes,
             ));
@@ -479,7 +479,7 @@ impl AsynchronousCommits {
 }
 
 /// Waits until the asynchronous commits into some tables are durable or rolled back.
-pub(crate) async fn settle_asynchronous(
+pub async fn settle_asynchronous(
     frontend: &Frontend,
     is_needed: impl Fn(ObjectId) -> bool,
     cancel: &CancelToken,

@@ -45,7 +45,7 @@ pub(crate) async fn run(
 }
 
 /// What the serving engine needs of a statement.
-pub(crate) fn request<'a>(
+pub fn request<'a>(
     dml: &'a DmlStatement,
     numbers: &'a eddyline_serving::SessionSequences,
     parameters: &'a [ArrayRef],

@@ -1,0 +1,236 @@
+//! CREATE OR REPLACE, table rewrites and RECOVER: a new relation is built beside the old one, and
+//! swapped in at commit.
+//!
+//! `plan` decides what happens to each relation, and `dependents` whether one can keep running.
+//! `catch_up` waits for sources and sinks, and `background` finishes a replacement that no statement
+//! waits for. Decision 0038 has the reasons.
+
+pub(crate) mod background;
+pub(super) mod catch_up;
+mod dependents;
+pub(crate) mod plan;
+mod resend;
+
+use super::DdlRun;
+use dependents::KeptRelation;
+use eddyline_protocol::catalog::CatalogChange;
+use eddyline_protocol::replacement::PendingReplacement;
+use eddyline_protocol::{LostState, Relation};
+use eddyline_serving::CancelToken;
+use eddyline_session::outcome::{Notice, StatementOutcome};
+use eddyline_session::replacement::ObjectEffect;
+use eddyline_session::session::Session;
+use eddyline_session::write::constraints;
+use eddyline_sql::rewire::RewireObstacle;
+use eddyline_sql::statement::{DdlStatement, DdlStep, ReplaceRelations, ReplacementDefinition};
+use eddyline_types::{Error, ObjectId, Result, SqlState};
+use plan::{
+    Decision, ReplacementOptions, ReplacementPlan, ReplacementPlanner, Successor, check_losses,
+    plan_replacement,
+};
+use std::sync::Arc;
+
+/// Rebuilds relations of the session's database from their definitions.
+pub(crate) async fn rebuild(
+    session: &mut Session,
+    relations: Vec<ObjectId>,
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
+    let step = DdlStep::Replace(Box::new(ReplaceRelations {
+        relations,
+        successor: ReplacementDefinition::Same,
+    }));
+    super::run(session, &DdlStatement::new("RECOVER", vec![step]), &[], cancel).await
+}
+
+/// CREATE OR REPLACE VIEW by the view's owner, which may also remove and retype columns.
+pub(crate) async fn redefine_view(
+    session: &mut Session,
+    name: &str,
+    sql: &str,
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
+    let catalog = session.catalog();
+    let view = catalog.named(name, &[]).ok_or_else(|| {
+        Error::user(SqlState::UNDEFINED_TABLE, "the view was dropped concurrently")
+    })?;
+    let successor =
+        ReplacementDefinition::Statement(Box::new(session.parse(sql)?[0].parsed().clone()));
+    let step = DdlStep::Replace(Box::new(ReplaceRelations {
+        relations: catalog.with_dependents([view.id]),
+        successor,
+    }));
+    super::run(session, &DdlStatement::new("CREATE VIEW", vec![step]), &[], cancel).await
+}
+
+/// What a replacement has done to each relation, and the old ones with their successors.
+type SwapOutcome = (Vec<ObjectEffect>, Vec<(ObjectId, ObjectId)>);
+
+impl DdlRun<'_> {
+    pub(super) async fn replace(&mut self, replace: &ReplaceRelations) -> Result<()> {
+        let catalog = self.session.catalog();
+        if replace.relations.len() == 1 && self.relation(replace.relations[0])?.function().is_some()
+        {
+            background::check_unread(self.session, &replace.relations)?;
+        }
+        let inputs = replace
+            .relations
+            .iter()
+            .filter_map(|id| catalog.relations.get(id))
+            .map(|view| &view.depends_on);
+        let joined = inputs
+            .filter(|inputs| inputs.len() > 1 && inputs.iter().any(|id| self.session.is_large(*id)))
+            .flatten()
+            .copied()
+            .collect();
+        self.session.sample(&joined).await;
+        self.relation(replace.relations[0])?;
+        // What can be refused is refused before anything is built.
+        let plan = plan_replacement(self.session, replace, self.replacement_options())?;
+        let (effects, pairs) = if self.session.view.is_dry_run() {
+            self.preview(plan)?
+        } else {
+            self.check_allowed(&plan.effects)?;
+            if background::is_requested(self.session, replace) {
+                if self.is_autocommit {
+                    self.notices.extend(plan.effects.iter().filter_map(ObjectEffect::notice));
+                    return self.replace_in_background(replace).await;
+                }
+                self.notices.push(Notice::notice(
+                    "background_ddl has no effect inside a transaction block",
+                ));
+            }
+            Box::pin(self.swap(replace)).await?
+        };
+        if matches!(replace.successor, ReplacementDefinition::Table(..)) {
+            self.new_table = pairs[0].1;
+            for (_, new) in pairs {
+                self.validate_unique(&self.relation(new)?).await?;
+            }
+        }
+        self.notices.extend(effects.iter().filter_map(ObjectEffect::notice));
+        self.session.transaction.effects.extend(effects);
+        Ok(())
+    }
+
+    fn replacement_options(&self) -> ReplacementOptions {
+        ReplacementOptions {
+            is_autocommit: self.is_autocommit,
+            resends_upserts: self.resends_upserts,
+        }
+    }
+
+    fn check_allowed(&self, effects: &[ObjectEffect]) -> Result<()> {
+        if self.session.variables.is_on("allow_state_loss") {
+            Ok(())
+        } else {
+            check_losses(effects)
+        }
+    }
+
+    /// Shows the later statements of a dry run what a plan would leave.
+    fn preview(&mut self, plan: ReplacementPlan) -> Result<SwapOutcome> {
+        let ReplacementPlan { effects, notices, committed, changes, pairs } = plan;
+        self.session.view.edit_simulated(|catalog| *catalog = Arc::unwrap_or_clone(committed));
+        changes.into_iter().try_for_each(|change| self.session.view.push(change))?;
+        self.notices.extend(notices);
+        Ok((effects, pairs))
+    }
+
+    /// Builds what must be built, and adds the swap to the transaction.
+    async fn swap(&mut self, replace: &ReplaceRelations) -> Result<SwapOutcome> {
+        let mut planner =
+            ReplacementPlanner::new(self.session, replace, self.replacement_options());
+        for old in planner.relations() {
+            let successor = match planner.decide(self.session, &old)? {
+                Decision::DropRetired => {
+                    self.session.view.push(CatalogChange::Drop(vec![old.id]))?;
+                    continue;
+                }
+                Decision::Keep(kept, successor) => {
+                    match self.try_keep(&mut planner, &old, kept).await? {
+                        Some(obstacle) => successor.because_of(obstacle),
+                        None => continue,
+                    }
+                }
+                Decision::Build(successor) => successor,
+            };
+            self.build_successor(&mut planner, &old, successor).await?;
+        }
+        self.check_allowed(&planner.effects)?;
+        planner.take_swap().into_iter().try_for_each(|change| self.session.view.push(change))?;
+        Ok((planner.effects, planner.pairs))
+    }
+
+    /// Keeps a dependent and its state, or returns what in the rows prevents that.
+    async fn try_keep(
+        &mut self,
+        planner: &mut ReplacementPlanner<'_>,
+        old: &Relation,
+        kept: KeptRelation,
+    ) -> Result<Option<RewireObstacle>> {
+        let differences = planner.catalogs.differences(&kept);
+        let checked = catch_up::check_differences(
+            self.session,
+            &planner.pairs,
+            old.id,
+            &differences,
+            self.cancel,
+        );
+        if let Err(obstacle) = checked.await? {
+            return Ok(Some(obstacle));
+        }
+        let repeating = catch_up::repeated_lookups(self.session, old.id, &differences, self.cancel);
+        planner.keep(old, kept, repeating.await?);
+        Ok(None)
+    }
+
+    async fn build_successor(
+        &mut self,
+        planner: &mut ReplacementPlanner<'_>,
+        old: &Relation,
+        mut successor: Successor,
+    ) -> Result<()> {
+        if planner.may_resend()
+            && resend::keeps_keys(self.session, &planner.catalogs, old, self.cancel).await?
+        {
+            successor.keep_position();
+        }
+        // A dependent that loses its position anyway needs `allow_state_loss` instead.
+        let loses_position =
+            planner.is_at_dependent() && successor.effect.lost.contains(&LostState::SinkPosition);
+        let staged = successor.staged();
+        let Successor { effect, definition } = successor;
+        planner.effects.push(effect);
+        self.check_allowed(&planner.effects)?;
+        let id = match staged {
+            Some(id) => id,
+            None => {
+                let create = planner.bind_successor(self.session, old, definition.as_ref())?;
+                self.build(&create, Some(PendingReplacement { old: old.id, allows_loss: false }))
+                    .await?
+            }
+        };
+        if let Some(ReplacementDefinition::Table(_, load)) = &definition {
+            constraints::check_deferred(self.session, Some(old.id), self.cancel).await?;
+            if let Some(load) = load {
+                self.load(id, load).await?;
+            } else if old.cdc_source().is_some() {
+                crate::cdc::wait_for_copy(self.session, id, self.cancel).await?;
+            }
+            self.session.transaction.forget(old.id);
+        }
+        catch_up::read_backlog(&self.session.frontend, id, self.cancel).await?;
+        let calls = catch_up::wait_for_calls(self.session, id, true, self.cancel).await?;
+        let undelivered = catch_up::drain_sink(self.session, old, self.cancel).await?;
+        if self.resends_upserts && !loses_position && undelivered.is_some() {
+            return Err(Error::unavailable(format!(
+                "sink \"{}\" must first deliver its changes",
+                old.name
+            )));
+        }
+        let resumed = planner.add_successor(&self.session.view.stored(), old, id)?;
+        self.notices.extend(resumed.into_iter().chain(calls).chain(undelivered));
+        Ok(())
+    }
+}

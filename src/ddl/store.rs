@@ -1,0 +1,64 @@
+//! Store maintenance: VERIFY STORE, VACUUM FULL and backups.
+
+use crate::admin::CommandOutput;
+use eddyline_serving::CancelToken;
+use eddyline_session::outcome::Notice;
+use eddyline_session::session::Session;
+use eddyline_types::Result;
+
+/// Returns one row per problem, and a notice with the totals checked.
+pub(crate) async fn verify(session: &Session, cancel: &CancelToken) -> Result<CommandOutput> {
+    let store = session.frontend.serving().store().clone();
+    let found = cancel.race(store.verify()).await?;
+    let summary = format!(
+        "verified {} objects of {} bytes with {} rows; {} other objects are not committed or wait \
+         to be deleted",
+        found.files, found.bytes, found.rows, found.unnamed
+    );
+    let table = |p: &eddyline_store::verify::CorruptObject| {
+        p.table.map(|t| t.to_string()).unwrap_or_default()
+    };
+    let columns = vec![
+        found.problems.iter().map(|p| p.object.clone()).collect(),
+        found.problems.iter().map(table).collect(),
+        found.problems.iter().map(|p| p.problem.clone()).collect(),
+    ];
+    Ok(CommandOutput { columns, notices: vec![Notice::notice(summary)] })
+}
+
+/// Waits for a full compaction of all committed data.
+pub(crate) async fn compact(session: &Session, cancel: &CancelToken) -> Result<()> {
+    let store = session.frontend.serving().store().clone();
+    let coordinator = session.frontend.coordinator();
+    cancel
+        .race(async {
+            coordinator.request_vacuum().await?;
+            store.wait_for_vacuum().await;
+            Ok(())
+        })
+        .await?;
+    Ok(())
+}
+
+/// Backs up the committed state.
+pub(crate) async fn back_up(
+    session: &Session,
+    name: Option<&str>,
+    cancel: &CancelToken,
+) -> Result<CommandOutput> {
+    let name =
+        name.map_or_else(|| chrono::Utc::now().format("%Y%m%dT%H%M%SZ").to_string(), str::to_owned);
+    let (store, coordinator) =
+        (session.frontend.serving().store().clone(), session.frontend.coordinator().clone());
+    eddyline_session::write::request::settle_asynchronous(&session.frontend, |_| true, cancel)
+        .await?;
+    let made = cancel.race(store.back_up(&name, || coordinator.backup())).await?;
+    Ok(CommandOutput {
+        notices: Vec::new(),
+        columns: vec![
+            vec![name],
+            vec![made.objects.len().to_string()],
+            vec![made.bytes.to_string()],
+        ],
+    })
+}
