@@ -1,21 +1,14 @@
 //! Runs administrative commands.
 
+use crate::output::CommandOutput;
 use crate::{jobs, recover, store};
 use eddyline_serving::CancelToken;
-use eddyline_session::outcome::{CommandTag, Notice, StatementOutcome};
+use eddyline_session::outcome::{CommandTag, StatementOutcome};
 use eddyline_session::run::settings;
 use eddyline_session::session::Session;
 use eddyline_session::write::commit;
 use eddyline_sql::statement::{AdminCommand, CommandDescription};
 use eddyline_types::Result;
-
-/// The result of a command.
-#[derive(Default)]
-pub(crate) struct CommandOutput {
-    /// The values of each of the command's columns.
-    pub columns: Vec<Vec<String>>,
-    pub notices: Vec<Notice>,
-}
 
 pub(super) async fn run(
     session: &mut Session,

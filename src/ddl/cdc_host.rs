@@ -1,21 +1,23 @@
 //! The node's services for a CDC reader: durable offsets, schema changes, and blocking reads of a
 //! partly applied transaction.
 
-use arrow::array::{AsArray, BinaryArray};
+use crate::capture::committed_offsets;
+use arrow::array::BinaryArray;
 use eddyline_connect::cdc::{CdcHost, TableMigration};
 use eddyline_connect::{Offsets, SourceCheckpoints};
 use eddyline_env::spawn;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::cdc::REJECTED_VALUE_MARK;
 use eddyline_protocol::fault::RelationFault;
-use eddyline_protocol::{Catalog, FragmentHead, Relation};
+use eddyline_protocol::{FragmentHead, Relation};
 use eddyline_raft_meta::MetaRequest;
 use eddyline_serving::ReadFreshness;
-use eddyline_session::frontend::{ClientProtocol, Frontend, SessionOptions};
-use eddyline_store::{ScanOptions, StoreSnapshot};
+use eddyline_session::client::{ClientProtocol, SessionOptions};
+use eddyline_session::frontend::Frontend;
+use eddyline_store::ScanOptions;
 use eddyline_types::{Error, ObjectId, Result};
+use futures::TryStreamExt;
 use futures::future::BoxFuture;
-use futures::{StreamExt, TryStreamExt};
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -40,38 +42,6 @@ impl FrontendCdcHost {
             .and_then(|frontend| frontend.clone());
         started.ok_or_else(|| Error::unavailable("the node is stopping"))
     }
-}
-
-/// The offsets of a source that has a job of its own, at the last commit of a snapshot.
-pub(crate) async fn committed_offsets(
-    mut snapshot: StoreSnapshot,
-    catalog: &Catalog,
-    source: ObjectId,
-) -> Result<Offsets> {
-    let graph = catalog.jobs.get(&source.into()).map(|job| &job.graph);
-    let table = graph.and_then(|graph| {
-        graph.fragments.iter().find_map(|fragment| match fragment.head {
-            FragmentHead::Source { offsets, .. } => graph.table(offsets),
-            _ => None,
-        })
-    });
-    let table = table.ok_or_else(|| Error::unavailable("the source is not in the catalog"))?;
-    snapshot.register(table);
-    let (mut batches, mut offsets) = (
-        snapshot.scan(table.id, snapshot.committed(table.id), ScanOptions::default()),
-        Offsets::new(),
-    );
-    while let Some(batch) = batches.next().await.transpose()? {
-        let texts = |column: usize| {
-            batch
-                .column(column)
-                .as_string::<i32>()
-                .iter()
-                .map(|text| text.unwrap_or_default().to_owned())
-        };
-        offsets.extend(texts(0).zip(texts(1)));
-    }
-    Ok(offsets)
 }
 
 impl SourceCheckpoints for FrontendCdcHost {

@@ -1,8 +1,7 @@
 //! Background DDL, WAIT and CANCEL JOBS.
 
-use crate::cdc;
-use crate::steps::create;
-use eddyline_env::{clock, random, spawn};
+use crate::capture;
+use eddyline_env::clock;
 use eddyline_protocol::backfill::FailedJob;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::database::split_schema;
@@ -14,12 +13,11 @@ use eddyline_serving::CancelToken;
 use eddyline_session::outcome::Notice;
 use eddyline_session::session::Session;
 use eddyline_session::write::commit;
-use eddyline_sql::statement::CreateRelation;
 use eddyline_types::{Error, JobId, ObjectId, Result, SqlState};
 use std::sync::Arc;
 use std::time::Duration;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const FIRST_ROWS_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long to wait for a cancelled CREATE to roll back.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -70,46 +68,6 @@ async fn report_failures(session: &Session, before: &Catalog) -> Result<()> {
         Ok(())
     } else {
         Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, lines.join("; ")))
-    }
-}
-
-/// CREATE with `background_ddl`: returns when the job has begun, or has failed before that.
-pub(crate) async fn in_background(
-    session: &Session,
-    create: &CreateRelation,
-    cancel: &CancelToken,
-) -> Result<Vec<Notice>> {
-    let (coordinator, mut new, relation) = (
-        session.frontend.coordinator().clone(),
-        create::new_relation(session, create)?,
-        &create.relation,
-    );
-    let mut notices: Vec<Notice> = create.notices.iter().map(Notice::notice).collect();
-    new.options.is_background = true;
-    let mut task = spawn::task("CREATE in the background", async move {
-        let created = create::create_on_nodes(
-            &*coordinator,
-            random::next_u64(),
-            &new,
-            &CancelToken::default(),
-        )
-        .await;
-        if let Err(error) = &created {
-            tracing::warn!(name = new.relation.name, %error, "background CREATE failed");
-        }
-        created
-    });
-    loop {
-        if let Some(ended) = clock::timeout(POLL_INTERVAL, &mut task).await {
-            return ended
-                .map_err(|e| Error::internal(format!("CREATE task failed: {e}")))?
-                .map(|id| notices.into_iter().chain([background_notice(id)]).collect());
-        }
-        cancel.check()?;
-        if let Some(found) = session.catalog().find_any(&relation.schema_name, &relation.name) {
-            notices.push(background_notice(found.id));
-            return Ok(notices);
-        }
     }
 }
 
@@ -202,7 +160,7 @@ async fn wait_for_snapshots(session: &Session, cancel: &CancelToken) -> Result<(
             }
             _ => error,
         };
-        cdc::wait_for_snapshot(&session.frontend, table.id, cancel).await.map_err(hide)?;
+        capture::wait_for_snapshot(&session.frontend, table.id, cancel).await.map_err(hide)?;
     }
     if !tables.is_empty() {
         // The last rows of a snapshot can be read after the next barrier.

@@ -8,11 +8,13 @@
 #![recursion_limit = "256"]
 
 mod admin;
+mod capture;
 mod cdc;
 mod cdc_host;
 mod deploy;
 mod executor;
 mod jobs;
+mod output;
 mod recover;
 mod roles;
 mod schema_following;

@@ -1,14 +1,16 @@
 //! The DDL with which CDC tables and sinks follow the schemas of their inputs.
 
-use crate::{cdc, steps};
+use crate::steps;
 use eddyline_connect::cdc::TableMigration;
 use eddyline_env::spawn;
 use eddyline_protocol::Relation;
 use eddyline_protocol::database::split_schema;
 use eddyline_serving::CancelToken;
 use eddyline_session::frontend::Frontend;
+use eddyline_session::internal;
 use eddyline_session::outcome::Notice;
-use eddyline_session::run::{idempotency, run_text};
+use eddyline_session::prepared::BindEnvironment;
+use eddyline_session::run::run_text;
 use eddyline_session::session::Session;
 use eddyline_sql::statement::{
     BoundStatement, DdlStatement, DdlStep, ReplaceRelations, ReplacementDefinition,
@@ -32,7 +34,7 @@ where
     F: Future<Output = Result<()>> + Send + 'static,
 {
     let relation = frontend.catalog().relations.get(&id).cloned().ok_or_else(concurrent)?;
-    let session = idempotency::internal_session(frontend, split_schema(&relation.schema_name).0)?;
+    let session = internal::internal_session(frontend, split_schema(&relation.schema_name).0)?;
     if !frontend.altering().lock().insert(id) {
         return Err(concurrent());
     }
@@ -134,10 +136,8 @@ pub(crate) async fn migrate(
             Ok(true) | Err(_) => conversion = None,
         }
     }
-    let bound = cdc::bind(
-        session,
-        conversion.map_or(&migration.statement, |conversion| &conversion.statement),
-    );
+    let bound =
+        bind(session, conversion.map_or(&migration.statement, |conversion| &conversion.statement));
     if session
         .catalog()
         .relations
@@ -151,4 +151,10 @@ pub(crate) async fn migrate(
     let statement =
         DdlStatement { resends_upserts: conversion.is_some(), ..DdlStatement::clone(statement) };
     Ok(Box::pin(steps::run(session, &statement, &[], cancel)).await?.notices)
+}
+
+pub(crate) fn bind(session: &Session, text: &str) -> Result<Arc<BoundStatement>> {
+    let statement =
+        session.parse(text)?.pop().ok_or_else(|| Error::internal("an empty statement"))?;
+    BindEnvironment::of(session).bind(&statement)
 }

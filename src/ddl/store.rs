@@ -1,6 +1,6 @@
 //! Store maintenance: VERIFY STORE, VACUUM FULL and backups.
 
-use crate::admin::CommandOutput;
+use crate::output::CommandOutput;
 use eddyline_serving::CancelToken;
 use eddyline_session::outcome::Notice;
 use eddyline_session::session::Session;

@@ -7,7 +7,8 @@ use eddyline_env::{clock, spawn};
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::{JobStatus, Relation};
 use eddyline_serving::CancelToken;
-use eddyline_session::frontend::{ClientProtocol, DATABASE, Frontend, SessionOptions};
+use eddyline_session::client::{ClientProtocol, DATABASE, SessionOptions};
+use eddyline_session::frontend::Frontend;
 use eddyline_sql::upgrade::{
     AWAITS_REBUILD, mark_processing_time, repaired_defaults, with_references,
 };

@@ -1,7 +1,7 @@
 //! Audit events: logins, DDL and privilege changes. All are logged; `eddy_catalog.audit` shows this
 //! node's most recent ones.
 
-use crate::frontend::SessionOptions;
+use crate::client::SessionOptions;
 use eddyline_env::clock;
 use eddyline_serving::system::AuditRow;
 use eddyline_types::Error;

@@ -1,16 +1,11 @@
 //! Records that lack a field: the defaults of their columns, and warnings about them.
 
-use crate::session::Session;
-use crate::write::request::CommitRequest;
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::datatypes::Schema;
 use eddyline_connect::{ColumnDefaults, DefaultValues};
 use eddyline_expr::CompiledExpr;
-use eddyline_protocol::control::DmlChanges;
 use eddyline_protocol::database::split_schema;
-use eddyline_protocol::{Catalog, ColumnDef, ErrorRecord};
-use eddyline_serving::CancelToken;
-use eddyline_types::ObjectId;
+use eddyline_protocol::{Catalog, ColumnDef};
 use std::sync::Arc;
 
 /// The defaults of those columns that have one. Each is planned when it is needed, so `now()` is
@@ -55,19 +50,4 @@ pub fn current_defaults(
         .filter(|column| column.effective_default().is_some())
         .map(|column| (column.name.clone(), values(column)))
         .collect()
-}
-
-impl Session {
-    /// Adds warnings about rows that the session has written to the error records of their table.
-    /// The rows stay if that fails.
-    pub async fn record_warnings(&mut self, table: ObjectId, warnings: Vec<ErrorRecord>) {
-        if warnings.is_empty() {
-            return;
-        }
-        let request =
-            CommitRequest::unlocked(table, DmlChanges { warnings, ..DmlChanges::default() });
-        if let Err(error) = request.commit(self, &CancelToken::default()).await {
-            tracing::warn!(%table, %error, "cannot record warnings about missing fields");
-        }
-    }
 }

@@ -4,55 +4,15 @@
 use crate::connectors::AuthorizedConnector;
 use crate::outcome::Notice;
 use crate::session::Session;
+use crate::session::caches::MAX_SCHEMAS;
 use eddyline_connect::{FileSnapshot, IcebergQuery, InferredSchema};
 use eddyline_protocol::{ColumnDef, ConnectorSpec};
 use eddyline_serving::system::TableSource;
 use eddyline_serving::system::stream_table::stream_table;
 use eddyline_sql::statement::NEW_RELATION;
-use eddyline_types::{Error, Result};
+use eddyline_types::Result;
 use futures::{StreamExt, TryFutureExt};
-use parking_lot::Mutex;
 use std::sync::Arc;
-
-/// Schemas that a session keeps for binding its prepared statements again.
-const MAX_SCHEMAS: usize = 128;
-
-#[derive(Default)]
-pub(crate) struct FileSchemas {
-    /// The newest first.
-    known: Vec<(ConnectorSpec, InferredSchema)>,
-    /// While a statement is prepared: how many of those are its own. It uses no others, since files
-    /// change.
-    pub fresh: Option<usize>,
-    missed: Mutex<Option<ConnectorSpec>>,
-    /// By the time of the statement that reads them, so that its scans of one table see one
-    /// snapshot.
-    snapshots: Arc<tokio::sync::Mutex<Vec<(u64, ConnectorSpec, Arc<IcebergQuery>)>>>,
-}
-
-impl FileSchemas {
-    pub fn get(&self, files: &ConnectorSpec) -> Result<&InferredSchema> {
-        // A time may differ in each binding, so it selects rows but not columns.
-        let mut files = files.clone();
-        files.options.remove("as_of");
-        let found = self
-            .known
-            .iter()
-            .take(self.fresh.unwrap_or(usize::MAX))
-            .find(|(spec, _)| *spec == files);
-        found.map(|(_, schema)| schema).ok_or_else(|| {
-            *self.missed.lock() =
-                self.fresh.filter(|count| *count < MAX_SCHEMAS).map(|_| files.clone());
-            Error::unsupported("the columns of files cannot be inferred here")
-                .with_hint("Declare them: read_csv(...) AS t (id int, ...).")
-        })
-    }
-
-    /// The files for whose schema the last binding failed.
-    pub fn take_missed(&mut self) -> Option<ConnectorSpec> {
-        self.missed.get_mut().take()
-    }
-}
 
 impl Session {
     /// Authorizes a connector that belongs to no relation yet.

@@ -3,12 +3,9 @@
 use crate::frontend::Frontend;
 use crate::session::Session;
 use eddyline_env::clock;
-use eddyline_protocol::Relation;
 use eddyline_serving::health::{self, HealthReport};
-use eddyline_sql::statement::ParsedStatement;
 use eddyline_types::{Error, ObjectId, Result, SqlState};
-use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a report serves further readers.
@@ -17,37 +14,6 @@ const REPORT_LIFETIME: Duration = Duration::from_millis(100);
 /// time.
 const SAMPLE_INTERVALS: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(10)];
 const SNAPSHOT_TOO_OLD: SqlState = SqlState("72000");
-
-/// The last report, with its time and its catalog version.
-#[derive(Default)]
-pub(crate) struct HealthCache(tokio::sync::Mutex<Option<(clock::Instant, u64, Arc<HealthReport>)>>);
-
-/// A view's definition, and the target in it.
-type ParsedTarget = (Weak<Relation>, Option<Duration>);
-
-/// Freshness targets, so that a definition is parsed once.
-#[derive(Default)]
-pub(crate) struct FreshnessTargets(parking_lot::Mutex<HashMap<ObjectId, ParsedTarget>>);
-
-impl FreshnessTargets {
-    pub fn of(&self, relation: &Arc<Relation>) -> Option<Duration> {
-        if let Some(spec) = relation.spec() {
-            return eddyline_connect::freshness_target(spec);
-        }
-        let mut known = self.0.lock();
-        if let Some((_, target)) = known.get(&relation.id).filter(|(parsed, _)| {
-            parsed.upgrade().is_some_and(|parsed| parsed.definition == relation.definition)
-        }) {
-            return *target;
-        }
-        if known.len() == known.capacity() {
-            known.retain(|_, (parsed, _)| parsed.strong_count() > 0);
-        }
-        let target = ParsedStatement::freshness_target(relation);
-        known.insert(relation.id, (Arc::downgrade(relation), target));
-        target
-    }
-}
 
 impl Frontend {
     /// Samples health and usage until it is dropped.

@@ -1,19 +1,17 @@
 //! Authentication. It is off until the first user gets a password, and then required of every user.
 
-use crate::frontend::{ClientProtocol, Frontend};
+use crate::client::ClientProtocol;
+use crate::frontend::Frontend;
 use eddyline_env::{clock, spawn};
 use eddyline_login::scram::{ScramExchange, ScramVerifier};
-use eddyline_login::throttle::{LoginPermit, LoginThrottle};
+use eddyline_login::throttle::LoginPermit;
 use eddyline_login::tokens;
 use eddyline_protocol::Catalog;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::privileges::Privilege;
 use eddyline_protocol::role::{ROOT, RoleDef, RoleOptions};
 use eddyline_types::{Error, Result, SqlState};
-use parking_lot::Mutex;
 use ring::hmac;
-use ring::rand::SystemRandom;
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 /// Verified passwords are cached for clients that send one with every request.
@@ -26,22 +24,6 @@ pub enum LoginCredentials {
     Password(String, String),
     /// A token from CREATE TOKEN.
     Token(String),
-}
-
-/// A node's password cache and login throttle.
-pub(crate) struct LoginState {
-    key: hmac::Key,
-    /// By user: the verifier that matched, and an HMAC of the password.
-    verified: Mutex<BTreeMap<String, (String, hmac::Tag)>>,
-    throttle: LoginThrottle,
-}
-
-impl LoginState {
-    pub fn new() -> Result<Self> {
-        let key = hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new())
-            .map_err(|_| Error::internal("reading random numbers failed"))?;
-        Ok(LoginState { key, verified: Mutex::default(), throttle: LoginThrottle::default() })
-    }
 }
 
 /// One error for an unknown user, a user without a password, and a wrong password.

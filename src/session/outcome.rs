@@ -214,7 +214,7 @@ mod tests {
     async fn a_guard_lives_as_long_as_the_rows() {
         let guard = std::sync::Arc::new(());
         let batch = RecordBatch::new_empty(std::sync::Arc::new(arrow::datatypes::Schema::empty()));
-        let shape = crate::plan_cache::shape::of("SELECT", false);
+        let shape = crate::statement_shape::of("SELECT", false);
         let call = eddyline_serving::system::StatementStatistics::default().call(
             "",
             "",

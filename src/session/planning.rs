@@ -3,8 +3,9 @@
 use crate::budget;
 use crate::deadline::StatementDeadline;
 use crate::panic_guard::contained;
-use crate::prepared::{BindEnvironment, PreparedStatement};
-use crate::session::{Session, SessionStatement};
+use crate::prepared::BindEnvironment;
+use crate::session::Session;
+use crate::statement::{PreparedStatement, SessionStatement};
 use arrow::datatypes::DataType;
 use eddyline_env::spawn;
 use eddyline_serving::{CancelReason, CancelToken};

@@ -2,12 +2,11 @@
 //!
 //! `eddyline_sql` does the binding; this module supplies the session's context.
 
-use crate::budget::MemoryCharge;
 use crate::frontend::Frontend;
-use crate::run::settings;
-use crate::session::{Session, SessionStatement};
+use crate::session::Session;
+use crate::statement::{PreparedStatement, SessionStatement};
+use crate::variables::{check, check_role};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use eddyline_expr::direct::{AccessPath, DirectStep};
 use eddyline_protocol::catalog::{CatalogChange, DEFAULT_SCHEMA};
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{Catalog, Relation};
@@ -15,9 +14,8 @@ use eddyline_serving::system::{
     CatalogReader, ScalarUDF, SessionFunctionContext, StatementShape, SystemSchemas, TableFunction,
     TableSource,
 };
-use eddyline_sql::statement::StatementKind;
 use eddyline_sql::statement::{
-    BindContext, BoundStatement, DdlStep, DmlKind, FeedDestination, ParsedStatement, SystemTables,
+    BindContext, BoundStatement, DdlStep, FeedDestination, ParsedStatement, SystemTables,
 };
 use eddyline_types::wire_column::WireColumn;
 use eddyline_types::{Error, ObjectId, Result, SqlState};
@@ -30,156 +28,7 @@ use std::sync::{Arc, OnceLock};
 pub const TOKEN_COLUMNS: [&str; 1] = ["token"];
 pub const VERIFY_TABLE_COLUMNS: [&str; 2] = ["difference", "key"];
 
-/// A bound statement. It may be executed any number of times; when the catalog has changed since,
-/// `execute` binds it again.
-#[derive(Debug)]
-pub struct PreparedStatement {
-    /// Types of `$1`, `$2`, ...
-    pub parameters: Vec<DataType>,
-    /// Columns of the result; `None`: it returns no rows.
-    pub result: Option<SchemaRef>,
-    /// The parsed statement.
-    pub statement: SessionStatement,
-    hints: Vec<Option<DataType>>,
-    plan: Arc<BoundStatement>,
-    catalog_version: (u64, u64),
-    settings: Arc<BTreeMap<String, String>>,
-    kind: StatementKind,
-    shape: OnceLock<StatementShape>,
-    /// The statement as it was last bound again.
-    successor: Mutex<Option<Box<PreparedStatement>>>,
-    held: Option<MemoryCharge>,
-    /// The relations whose statistics the binder missed.
-    pub(crate) unsampled: BTreeSet<ObjectId>,
-    /// It may refer to a function or a temporary table of its session.
-    pub(crate) uses_session: bool,
-    /// Its plan holds a time that may have come from `now()`.
-    has_time: bool,
-}
-
-/// A statement that PREPARE has named.
-#[derive(Clone, Debug)]
-pub struct NamedStatement {
-    pub(crate) statement: SessionStatement,
-    pub(crate) hints: Vec<Option<DataType>>,
-}
-
-impl PreparedStatement {
-    /// As PREPARE would keep it.
-    pub(crate) fn named(&self) -> NamedStatement {
-        NamedStatement { statement: self.statement.clone(), hints: self.hints.clone() }
-    }
-
-    pub(crate) fn held(self, charge: MemoryCharge) -> Self {
-        PreparedStatement { held: Some(charge), ..self }
-    }
-
-    pub fn kind(&self) -> StatementKind {
-        self.kind
-    }
-
-    /// For `pg_stat_statements`.
-    pub(crate) fn shape(&self) -> &StatementShape {
-        let has_options = self.kind.may_have_options();
-        self.shape.get_or_init(|| crate::plan_cache::shape::of(self.statement.text(), has_options))
-    }
-
-    /// The memory of its plan.
-    pub(crate) fn bytes(&self) -> usize {
-        self.held.as_ref().map_or(0, MemoryCharge::bytes)
-    }
-
-    /// How it reads without the query engine: the steps of its direct plan, or none for a point
-    /// lookup.
-    pub(crate) fn access_paths(&self) -> Option<&[(usize, DirectStep)]> {
-        let (is_lookup, direct) = match &*self.plan {
-            BoundStatement::Query(query) if query.embeddings.is_empty() => {
-                (query.lookup.is_some(), &query.direct)
-            }
-            BoundStatement::Dml(dml) if dml.kind != DmlKind::Insert => {
-                (dml.short.is_some(), &dml.direct)
-            }
-            _ => return None,
-        };
-        if is_lookup { Some(&[]) } else { Some(&direct.as_ref()?.steps) }
-    }
-
-    /// This statement, if it is as good as one that has literals for its parameters.
-    pub(crate) fn in_place_of(self, other: &Self) -> Option<Self> {
-        let reads_alike = match (self.access_paths()?, other.access_paths()?) {
-            // A parameter of a narrower integer type needs a cast.
-            ([(0, DirectStep::Read { path, .. })], []) => *path == AccessPath::KeyLookup,
-            (own, others) => own == others,
-        };
-        let columns = |of: &Self| {
-            Vec::from_iter(
-                of.result
-                    .iter()
-                    .flat_map(|schema| schema.fields())
-                    .map(|field| Field::clone(field).with_nullable(true)),
-            )
-        };
-        (reads_alike && columns(&self) == columns(other))
-            .then_some(PreparedStatement { kind: other.kind, ..self })
-    }
-
-    pub(crate) fn is_current(&self, session: &Session) -> bool {
-        let is_bound_at_execution = |step: &DdlStep| match step {
-            // Advancing a sequence does not change the catalog version.
-            DdlStep::Change(CatalogChange::SetSequence { .. }) => true,
-            // The default may read the time of the transaction.
-            DdlStep::Change(CatalogChange::AlterTable { relation, from, .. }) => relation
-                .columns
-                .iter()
-                .skip(from.len())
-                .any(|column| column.initial_default.is_some()),
-            _ => false,
-        };
-        session.view.version() == self.catalog_version
-            && !self.has_time
-            && *session.variables.all() == self.settings
-            && !matches!(&*self.plan, BoundStatement::Ddl(ddl) if ddl.steps.iter().any(is_bound_at_execution))
-    }
-
-    /// Whether it may run in a transaction that has failed.
-    pub(crate) fn ends_failure(&self) -> bool {
-        matches!(&*self.plan, BoundStatement::Transaction(statement) if crate::run::control::ends_failure(statement))
-    }
-
-    /// A new plan for a running statement. Its result may have other columns: a protocol that has
-    /// described them checks that.
-    pub(crate) fn rebound(&self, session: &Session) -> Result<Arc<BoundStatement>> {
-        let again = BindEnvironment::of(session).prepare(&self.statement, &self.hints)?;
-        if again.parameters == self.parameters { Ok(again.plan) } else { Err(changed_type()) }
-    }
-
-    /// The cached plan, or a new one if the catalog or the settings have changed.
-    pub(crate) fn current_plan(&self, session: &Session) -> Result<Arc<BoundStatement>> {
-        if self.is_current(session) {
-            return Ok(self.plan.clone());
-        }
-        if let Some(successor) =
-            self.successor.lock().as_ref().filter(|successor| successor.is_current(session))
-        {
-            return Ok(successor.plan.clone());
-        }
-        let again = session.bind(&self.statement, &self.hints)?;
-        let format = |field: &arrow::datatypes::FieldRef| {
-            (field.data_type().clone(), WireColumn::binary_oids(field))
-        };
-        let same_result = match (&self.result, &again.result) {
-            (Some(a), Some(b)) => a.fields().iter().map(format).eq(b.fields().iter().map(format)),
-            (None, None) => true,
-            _ => false,
-        };
-        if !same_result || again.parameters != self.parameters {
-            return Err(changed_type());
-        }
-        Ok(self.successor.lock().insert(Box::new(again)).plan.clone())
-    }
-}
-
-fn changed_type() -> Error {
+pub(crate) fn changed_type() -> Error {
     Error::unsupported("cached plan must not change result type")
         .with_hint("Prepare the statement again.")
 }
@@ -312,7 +161,7 @@ impl<'a> BindEnvironment<'a> {
             changes: &self.session.setting_changes,
             numbers: &self.session.numbers,
             check_setting: Arc::new(move |name: &str, value: Option<&str>| {
-                settings::check(&catalog, &login, &initial, name, value)
+                check(&catalog, &login, &initial, name, value)
             }),
             qualify: eddyline_sql::qualified,
             database: self.session.database(),
@@ -354,7 +203,7 @@ impl<'a> BindEnvironment<'a> {
         };
         // The current role may have been dropped or revoked. SET must still work, to leave it.
         if !bound.kind().changes_settings() {
-            settings::check_role(&self.catalog, self.session.login(), self.session.user())?;
+            check_role(&self.catalog, self.session.login(), self.session.user())?;
         }
         let (parameters, result) = self.describe(&bound)?;
         Ok((Arc::new(bound), parameters, result))
@@ -568,7 +417,7 @@ impl SystemTables for SessionSystemTables<'_> {
 
     fn scalar_function(&self, name: &str) -> Option<Arc<ScalarUDF>> {
         let of_session = self.functions.get_or_init(|| {
-            let own = crate::control::functions(&self.session.control, self.session.user());
+            let own = crate::functions::functions(&self.session.control, self.session.user());
             own.into_iter()
                 .chain(self.schemas.session_functions(&self.facts))
                 .map(Arc::new)
@@ -581,5 +430,68 @@ impl SystemTables for SessionSystemTables<'_> {
 
     fn table_function(&self, name: &str) -> Option<Arc<TableFunction>> {
         self.schemas.table_function(name)
+    }
+}
+
+impl PreparedStatement {
+    /// For `pg_stat_statements`.
+    pub(crate) fn shape(&self) -> &StatementShape {
+        let has_options = self.kind.may_have_options();
+        self.shape.get_or_init(|| crate::statement_shape::of(self.statement.text(), has_options))
+    }
+
+    pub(crate) fn is_current(&self, session: &Session) -> bool {
+        let is_bound_at_execution = |step: &DdlStep| match step {
+            // Advancing a sequence does not change the catalog version.
+            DdlStep::Change(CatalogChange::SetSequence { .. }) => true,
+            // The default may read the time of the transaction.
+            DdlStep::Change(CatalogChange::AlterTable { relation, from, .. }) => relation
+                .columns
+                .iter()
+                .skip(from.len())
+                .any(|column| column.initial_default.is_some()),
+            _ => false,
+        };
+        session.view.version() == self.catalog_version
+            && !self.has_time
+            && *session.variables.all() == self.settings
+            && !matches!(&*self.plan, BoundStatement::Ddl(ddl) if ddl.steps.iter().any(is_bound_at_execution))
+    }
+
+    /// Whether it may run in a transaction that has failed.
+    pub(crate) fn ends_failure(&self) -> bool {
+        matches!(&*self.plan, BoundStatement::Transaction(statement) if crate::statement::ends_failure(statement))
+    }
+
+    /// A new plan for a running statement. Its result may have other columns: a protocol that has
+    /// described them checks that.
+    pub(crate) fn rebound(&self, session: &Session) -> Result<Arc<BoundStatement>> {
+        let again = BindEnvironment::of(session).prepare(&self.statement, &self.hints)?;
+        if again.parameters == self.parameters { Ok(again.plan) } else { Err(changed_type()) }
+    }
+
+    /// The cached plan, or a new one if the catalog or the settings have changed.
+    pub(crate) fn current_plan(&self, session: &Session) -> Result<Arc<BoundStatement>> {
+        if self.is_current(session) {
+            return Ok(self.plan.clone());
+        }
+        if let Some(successor) =
+            self.successor.lock().as_ref().filter(|successor| successor.is_current(session))
+        {
+            return Ok(successor.plan.clone());
+        }
+        let again = session.bind(&self.statement, &self.hints)?;
+        let format = |field: &arrow::datatypes::FieldRef| {
+            (field.data_type().clone(), WireColumn::binary_oids(field))
+        };
+        let same_result = match (&self.result, &again.result) {
+            (Some(a), Some(b)) => a.fields().iter().map(format).eq(b.fields().iter().map(format)),
+            (None, None) => true,
+            _ => false,
+        };
+        if !same_result || again.parameters != self.parameters {
+            return Err(changed_type());
+        }
+        Ok(self.successor.lock().insert(Box::new(again)).plan.clone())
     }
 }

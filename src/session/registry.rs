@@ -1,11 +1,10 @@
 //! The registry of open sessions: IDs, cancel keys and current activity.
 
+use crate::client::{CancelKey, SessionInfo, SessionOptions};
 use crate::deadline::StatementDeadline;
-use crate::frontend::{SessionInfo, SessionOptions};
-use crate::session::{CancelKey, TransactionStatus};
-use crate::transaction::SessionTransaction;
-use eddyline_env::clock::StatementTime;
-use eddyline_env::{clock, random};
+use crate::transaction::{SessionTransaction, TransactionStatus};
+use eddyline_env::clock::{self, StatementTime};
+use eddyline_env::random;
 use eddyline_protocol::catalog::Notification;
 use eddyline_serving::system::ActivityTimes;
 use eddyline_serving::{CancelReason, CancelToken};

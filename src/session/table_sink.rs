@@ -8,6 +8,7 @@
 //! and no further than event time has come in the sink's query.
 
 use crate::frontend::Frontend;
+use crate::internal::internal_session;
 use crate::run::{copy, idempotency};
 use crate::session::Session;
 use crate::write::request::CommitRequest;
@@ -161,7 +162,7 @@ impl TableSinkWriter {
             ));
         }
         let (database, schema) = split_schema(&table.schema_name);
-        let mut session = idempotency::internal_session(&self.frontend, database)?;
+        let mut session = internal_session(&self.frontend, database)?;
         session.variables.set("on_duplicate_key", "overwrite")?;
         let names: Vec<String> =
             self.columns.iter().map(|at| table.columns[*at].name.clone()).collect();

@@ -4,8 +4,6 @@
 //! A variable that is listed here without being read anywhere is accepted so that drivers and
 //! scripts work: see docs/sessions.md.
 
-use crate::variables::NO_ROLE;
-
 /// What values a variable takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum VariableKind {
@@ -346,3 +344,6 @@ pub(crate) const SPECS: &[VariableSpec] = &[
     spec("temp_buffers", "8MB", VariableKind::Text, NO_EFFECT),
     spec("work_mem", "4MB", VariableKind::Text, NO_EFFECT),
 ];
+
+/// The value of `role` before SET ROLE.
+pub(crate) const NO_ROLE: &str = "none";

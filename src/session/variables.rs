@@ -1,14 +1,14 @@
 //! The values of a session's variables: validation, and their lifetime in transactions.
 
-use crate::variable_specs::{SPECS, VariableKind};
+use crate::variable_specs::{NO_ROLE, SPECS, VariableKind};
+use crate::variables;
+use eddyline_protocol::Catalog;
+use eddyline_protocol::role::ROOT;
 use eddyline_types::date_style::DateStyle;
 use eddyline_types::vnode::VNODE_COUNT;
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
-
-/// The value of `role` before SET ROLE.
-pub(crate) const NO_ROLE: &str = "none";
 
 /// As Postgres spells a reported name.
 fn spelling(name: &'static str) -> &'static str {
@@ -436,6 +436,42 @@ fn show_millis(millis: u64) -> String {
         m if m % 1000 == 0 => format!("{}s", m / 1000),
         m => format!("{m}ms"),
     }
+}
+
+/// Fails unless the user may assume a role.
+pub(crate) fn check_role(catalog: &Catalog, login: &str, role: &str) -> Result<()> {
+    if role == login || role == NO_ROLE {
+        return Ok(());
+    }
+    if role != ROOT && !catalog.roles.contains_key(role) {
+        return Err(Error::user(
+            SqlState::UNDEFINED_OBJECT,
+            format!("role \"{role}\" does not exist"),
+        ));
+    }
+    if catalog.is_superuser(login) || catalog.roles_of(login).contains(role) {
+        return Ok(());
+    }
+    Err(Error::user(
+        SqlState::INSUFFICIENT_PRIVILEGE,
+        format!("permission denied to set role \"{role}\""),
+    ))
+}
+
+/// Validates a `set_config` call as it is evaluated, before its statement can commit.
+pub(crate) fn check(
+    catalog: &Catalog,
+    login: &str,
+    initial: &BTreeMap<String, String>,
+    name: &str,
+    value: Option<&str>,
+) -> Result<Option<String>> {
+    let value = if value.is_some() { value } else { variables::reset_value(initial, name)? };
+    let Some(value) = value else { return Ok(None) };
+    if name == "role" {
+        check_role(catalog, login, value)?;
+    }
+    variables::checked(name, value).map(Some)
 }
 
 #[cfg(test)]

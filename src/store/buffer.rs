@@ -5,7 +5,7 @@
 //! spans of epochs, and one that fails takes all later ones of the table with it.
 
 use crate::block::SortedBlock;
-use crate::spill::SpilledRuns;
+use crate::spilled_runs::SpilledRuns;
 use eddyline_protocol::persistent::PersistentMap;
 use eddyline_types::{Epoch, Error, ErrorKind, Result, SqlState, TableId};
 use std::collections::BTreeMap;

@@ -2,8 +2,9 @@
 //! cheaper then, and keeps the blocks out of the cache.
 
 use crate::block::{BlockEpochs, SortedBlock};
-use crate::snapshot::{ScanOptions, StoreSnapshot};
-use crate::window::vnode_of;
+use crate::scan::ScanOptions;
+use crate::snapshot::StoreSnapshot;
+use crate::vnode_bounds::vnode_of;
 use arrow::array::{Array, AsArray, BinaryArray, RecordBatch, UInt32Array};
 use eddyline_types::key::prefix_range;
 use eddyline_types::{Epoch, Result, TableId, VNODE_COUNT};

@@ -1,8 +1,8 @@
 //! Flushes the replicated memtable: the rows of all tables in its oldest segment become one SST of
 //! level 0.
 
-use crate::compaction::claims::MEMTABLE_LEVEL;
 use crate::memtable::MemtableRun;
+use crate::scheduler::claims::MEMTABLE_LEVEL;
 use crate::sst::write::SstBuilder;
 use crate::store::Store;
 use eddyline_env::clock;

@@ -12,32 +12,15 @@
 //!    a backup that step 2 covers.
 //! 4. Delete.
 
-use crate::backup;
-use crate::store::StoreInner;
-use eddyline_env::clock;
+use crate::deletion::DeletionAuthority;
+use crate::store::{Store, StoreInner};
+use crate::{backup, garbage};
 use eddyline_protocol::fence::SST_FOLDER;
 use eddyline_types::Result;
-use futures::future::BoxFuture;
-use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::collections::BTreeSet;
 
 /// The next pass deletes the rest.
 pub const MAX_DELETES_PER_PASS: usize = 10_000;
-
-/// Decides what garbage collection may delete.
-///
-/// # Contract
-/// An error, including a timeout, means that the outcome is unknown. Nothing is deleted then.
-pub trait DeletionAuthority: Send + Sync {
-    /// Durably closes all checkpoints that are not in flight, and compactions of versions below the
-    /// given id. Returns when the version that records it is installed in this store.
-    fn advance_fence(&self, compactions_below: u64) -> BoxFuture<'_, Result<()>>;
-
-    /// Succeeds only if, at some moment during the call, no other server had taken over the object
-    /// store.
-    fn verify_ownership(&self) -> BoxFuture<'_, Result<()>>;
-}
 
 /// Runs one garbage collection pass and returns the number of deleted files.
 pub(crate) async fn collect(
@@ -83,16 +66,10 @@ fn remove_readable(inner: &StoreInner, files: &mut BTreeSet<String>) {
     }
 }
 
-/// When each dead file was first seen dead, on the monotonic clock.
-#[derive(Default)]
-pub(crate) struct DeadFiles(Mutex<BTreeMap<String, clock::Instant>>);
-
-impl DeadFiles {
-    fn past_grace(&self, dead: BTreeSet<String>, grace: Duration) -> BTreeSet<String> {
-        let (mut seen, now) = (self.0.lock(), clock::now());
-        seen.retain(|file, _| dead.contains(file));
-        dead.into_iter()
-            .filter(|file| now.duration_since(*seen.entry(file.clone()).or_insert(now)) >= grace)
-            .collect()
+impl Store {
+    /// Deletes files that no commit can name any more and that no reader or backup needs. Returns
+    /// how many.
+    pub async fn collect_garbage(&self, authority: &dyn DeletionAuthority) -> Result<usize> {
+        garbage::collect(&self.inner, authority).await
     }
 }

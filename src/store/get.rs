@@ -424,3 +424,20 @@ async fn load_missing(
         .map(|(number, block)| file.decode_and_cache(section, *number, &block))
         .collect()
 }
+
+impl StoreSnapshot {
+    /// Rows of the given table keys at an epoch (any order, duplicates allowed): for each found key
+    /// its position in `keys`, and its row. Positions ascend.
+    pub async fn get(
+        &self,
+        table: TableId,
+        epoch: Epoch,
+        keys: &BinaryArray,
+        columns: Option<&[usize]>,
+    ) -> Result<(Vec<usize>, RecordBatch)> {
+        if arrow::array::Array::len(keys) > KEYS_PER_PASS {
+            return Box::pin(get_in_passes(self, table, epoch, keys, columns)).await;
+        }
+        get(self, table, epoch, keys, columns).await
+    }
+}

@@ -4,14 +4,11 @@
 //! visits a logarithmic number of them. Versions share the runs, and a run is decoded and merged
 //! only when it is first read.
 
-use crate::block::{BlockEpochs, SortedBlock};
-use crate::buffer::SealedTable;
+use crate::block::SortedBlock;
 use crate::merge::{BlockMerger, MergeOptions, MergeStep};
 use crate::source::project_block;
-use crate::sst::encode::{
-    BlockEncoder, EncodedBlock, check_schema, decode, decode_schema, encode_schema,
-};
-use crate::sst::format::{SectionIndex, SstByteReader, put_u32};
+use crate::sst::encode::{EncodedBlock, decode, decode_schema};
+use crate::sst::format::{SectionIndex, SstByteReader};
 use crate::sst::write::join;
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
@@ -25,78 +22,6 @@ use std::ops::Bound::Unbounded;
 use std::sync::Arc;
 
 const FAN_IN: usize = 4;
-/// More rows are encoded on another thread, because connections share this one.
-const MAX_INLINE_ROWS: usize = 512;
-
-/// The schema of each table's last logged block. Encoding it costs more than encoding a row.
-#[derive(Default)]
-pub(crate) struct EncodedSchemas(Mutex<BTreeMap<TableId, (SchemaRef, Vec<u8>)>>);
-
-impl EncodedSchemas {
-    fn get(&self, table: TableId, schema: &SchemaRef) -> Result<Vec<u8>> {
-        let mut known = self.0.lock();
-        if known.get(&table).is_none_or(|(last, _)| last != schema) {
-            check_schema(schema)?;
-            known.insert(table, (schema.clone(), encode_schema(schema)));
-        }
-        Ok(known[&table].1.clone())
-    }
-
-    pub(crate) fn clear(&self) {
-        self.0.lock().clear();
-    }
-}
-
-/// Encodes the tables of a checkpoint.
-pub(crate) async fn encode_all(
-    tables: Vec<SealedTable>,
-    epoch: Epoch,
-    schemas: Arc<EncodedSchemas>,
-) -> Result<Vec<Arc<LoggedBlock>>> {
-    let rows: usize =
-        tables.iter().flat_map(|sealed| &sealed.blocks).map(|block| block.len()).sum();
-    let work = async move {
-        tables
-            .into_iter()
-            .map(|sealed| encode(sealed.table, epoch, sealed.blocks, &schemas))
-            .collect()
-    };
-    if rows <= MAX_INLINE_ROWS {
-        return work.await;
-    }
-    eddyline_env::spawn::computing(work).await.unwrap_or_else(|error| {
-        Err(Error::internal(format!("the encoder of a checkpoint ended: {error}")))
-    })
-}
-
-/// Encodes a table's buffered blocks as the rows of one checkpoint: the index of a section with one
-/// block, then that block.
-pub(crate) fn encode(
-    table: TableId,
-    epoch: Epoch,
-    blocks: Vec<Arc<SortedBlock>>,
-    schemas: &EncodedSchemas,
-) -> Result<Arc<LoggedBlock>> {
-    let block = SortedBlock {
-        epochs: BlockEpochs::Same(epoch),
-        ..Arc::unwrap_or_clone(merge(blocks, false)?)
-    };
-    let mut body = Vec::new();
-    let index = SectionIndex {
-        schema: schemas.get(table, block.rows.schema_ref())?,
-        blocks: vec![BlockEncoder::new(2)?.encode(&block, &mut body)?],
-        first_keys: vec![block.key(0).into()],
-        last_keys: vec![block.key(block.len() - 1).into()],
-        ..SectionIndex::default()
-    }
-    .encode();
-    let mut bytes = Vec::with_capacity(size_of::<u32>() + index.len() + body.len());
-    put_u32(&mut bytes, index.len() as u32);
-    bytes.extend_from_slice(&index);
-    bytes.extend_from_slice(&body);
-    Ok(Arc::new(LoggedBlock { table, epoch, rows: block.len() as u32, bytes }))
-}
-
 /// Decodes the logged blocks of one table, which nearly always share their schema.
 #[derive(Default)]
 struct LoggedBlockDecoder(Option<(Vec<u8>, SchemaRef)>);
@@ -123,7 +48,10 @@ impl LoggedBlockDecoder {
 ///
 /// Without history, each key keeps its newest row under the *oldest* epoch. The newest one could
 /// collide with the same key in a file that another node wrote for that epoch.
-fn merge(mut blocks: Vec<Arc<SortedBlock>>, keeps_history: bool) -> Result<Arc<SortedBlock>> {
+pub(crate) fn merge(
+    mut blocks: Vec<Arc<SortedBlock>>,
+    keeps_history: bool,
+) -> Result<Arc<SortedBlock>> {
     let [oldest, .., newest] = blocks.as_slice() else {
         return blocks.pop().ok_or_else(|| Error::internal("a merge has no input"));
     };

@@ -10,7 +10,7 @@ use crate::sst::read::{SstFile, SstSection};
 use arrow::array::{Array, ArrayRef, BinaryArray, RecordBatch};
 use arrow::datatypes::SchemaRef;
 use eddyline_types::{Epoch, Result, TableId};
-use futures::future::try_join_all;
+use futures::future::{BoxFuture, try_join_all};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -239,5 +239,33 @@ impl PrefixMatches<'_> {
         }
         rows.retain(|(block, row)| !self.blocks[*block].is_tombstone(*row));
         rows
+    }
+}
+
+impl StoreSnapshot {
+    /// All rows whose table keys start with one of the prefixes, at an epoch, in key order.
+    /// Prefixes ascend, and none is the beginning of another. `None`: beyond the first block of
+    /// each prefix in each file, they fill more than `max_blocks` blocks.
+    pub async fn get_prefixes(
+        &self,
+        table: TableId,
+        epoch: Epoch,
+        prefixes: &BinaryArray,
+        max_blocks: usize,
+    ) -> Result<Option<RecordBatch>> {
+        self::prefixes(self, table, epoch, prefixes, max_blocks).await
+    }
+
+    /// The rows of each prefix in turn, in key order. Prefixes come in any order and may repeat.
+    /// `None`: the rows are too many or too large.
+    pub fn read_prefixes<'a>(
+        &'a self,
+        table: TableId,
+        epoch: Epoch,
+        prefixes: &'a [&'a [u8]],
+        max_rows: usize,
+        columns: &'a [usize],
+    ) -> BoxFuture<'a, Result<Option<crate::PrefixRows>>> {
+        Box::pin(each_prefix(self, table, epoch, prefixes, max_rows, columns))
     }
 }

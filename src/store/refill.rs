@@ -3,35 +3,16 @@
 
 use crate::sst::read::{CACHED_WHOLE_READ, SstFile};
 use crate::store::Store;
-use eddyline_env::clock::{self, Instant};
+use eddyline_env::clock;
 use eddyline_protocol::SstInfo;
 use eddyline_types::TableId;
 use futures::StreamExt;
-use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A table is refilled for this long after its last read.
-const HOT_PERIOD: Duration = Duration::from_secs(600);
 const EVICTION_INTERVAL: Duration = Duration::from_secs(10);
 const CONCURRENT_FILES: usize = 4;
-
-/// When this node last read each table.
-#[derive(Default)]
-pub(crate) struct RecentReads(Mutex<BTreeMap<TableId, Instant>>);
-
-impl RecentReads {
-    pub(crate) fn record(&self, table: TableId) {
-        self.0.lock().insert(table, clock::now());
-    }
-
-    fn tables(&self) -> Vec<TableId> {
-        let mut reads = self.0.lock();
-        reads.retain(|_, at| at.elapsed() < HOT_PERIOD);
-        reads.keys().copied().collect()
-    }
-}
 
 impl Store {
     /// Caches what these files hold of recently read tables. They need not be committed yet. A

@@ -6,6 +6,7 @@ use crate::snapshot::StoreSnapshot;
 use crate::source::{check_schema, project_block};
 use arrow::array::{RecordBatch, UInt32Array};
 use eddyline_types::{Epoch, Error, Result, TableId};
+use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use std::sync::Arc;
 
@@ -111,4 +112,15 @@ fn cluster(block: &SortedBlock, start: usize) -> Result<(RecordBatch, f64)> {
     let columns =
         block.rows.columns().iter().map(|column| copy(column.as_ref())).collect::<Result<_>>()?;
     Ok((crate::block::batch(block.rows.schema(), columns, live.len())?, deleted))
+}
+
+impl StoreSnapshot {
+    /// Evenly spaced blocks of a table's row versions.
+    pub fn sample(
+        &self,
+        table: TableId,
+        epoch: Epoch,
+    ) -> BoxFuture<'_, Result<crate::TableSample>> {
+        Box::pin(sample(self, table, epoch))
+    }
 }

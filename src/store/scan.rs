@@ -1,19 +1,19 @@
 //! Range scans of a snapshot: which blocks take part, and the merge over them as a stream of
 //! batches.
 
-use crate::block::SortedBlock;
 use crate::levels::TableRun;
 use crate::merge::MergeOptions;
-use crate::prefetch::{PrefetchPlan, RunPrefetcher};
-use crate::row_groups::{self, ScanCondition};
-use crate::snapshot::{ScanOptions, StoreSnapshot};
+use crate::snapshot::StoreSnapshot;
+use crate::source::prefetch::{PrefetchPlan, RunPrefetcher};
+use crate::source::row_groups;
+use crate::source::row_groups::ScanCondition;
 use crate::source::{
-    BlockSource, FileChain, KEEP_BLOCKS, MAX_REQUEST_BLOCKS, MergeReader, project_block,
+    BlockSource, FileChain, KEEP_BLOCKS, MAX_REQUEST_BLOCKS, MergeReader, chains, project_block,
 };
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use eddyline_types::key::KeyRange;
-use eddyline_types::{Epoch, Error, Result, TableId};
+use eddyline_types::{Epoch, Result, TableId};
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use std::collections::VecDeque;
@@ -259,24 +259,6 @@ fn memory_sources(
     Ok(sources)
 }
 
-/// Chains the disjoint blocks of one epoch (shards own vnode ranges), so that the merge has fewer
-/// inputs.
-pub(crate) fn chains(blocks: &[Arc<SortedBlock>]) -> Vec<Vec<Arc<SortedBlock>>> {
-    let mut sorted: Vec<&Arc<SortedBlock>> = blocks.iter().filter(|b| b.len() > 0).collect();
-    sorted.sort_by(|a, b| a.key(0).cmp(b.key(0)));
-    let mut chains: Vec<Vec<Arc<SortedBlock>>> = vec![];
-    for block in sorted {
-        let fits = chains
-            .iter_mut()
-            .find(|chain| chain.last().is_some_and(|last| last.key(last.len() - 1) < block.key(0)));
-        match fits {
-            Some(chain) => chain.push(block.clone()),
-            None => chains.push(vec![block.clone()]),
-        }
-    }
-    chains
-}
-
 fn run_sources(
     snapshot: &StoreSnapshot,
     table: TableId,
@@ -344,14 +326,60 @@ fn is_empty(range: &(Bound<Vec<u8>>, Bound<Vec<u8>>)) -> bool {
     }
 }
 
-/// The error for a read below the committed epoch, whose row versions uploads have merged away.
-pub(crate) fn too_old(table: TableId, epoch: Epoch, committed: Epoch) -> Error {
-    use eddyline_types::{ErrorKind, SqlState};
-    Error::new(
-        ErrorKind::Conflict,
-        SqlState::SERIALIZATION_FAILURE,
-        format!("epoch {epoch} of table {table} can no longer be read"),
-    )
-    .with_detail(format!("The table is committed at epoch {committed}."))
-    .with_hint("Read the frontier again and take a new snapshot.")
+#[derive(Clone, Debug)]
+pub struct ScanOptions {
+    /// Range of table keys (vnode and memcomparable key).
+    pub range: (Bound<Vec<u8>>, Bound<Vec<u8>>),
+    /// Columns wanted (positions in the table's schema); `None`: all.
+    pub columns: Option<Vec<usize>>,
+    /// Descending key order.
+    pub reverse: bool,
+    /// Maximum number of rows.
+    pub limit: Option<usize>,
+    /// Also return the table keys, as a last column `_key` of type Binary.
+    pub with_keys: bool,
+    /// Set for a page of a longer scan.
+    pub read_ahead: Option<crate::ReadAhead>,
+    /// Rows that fail one of these may be left out.
+    pub conditions: Vec<crate::ScanCondition>,
+}
+
+impl Default for ScanOptions {
+    fn default() -> Self {
+        ScanOptions {
+            range: (Bound::Unbounded, Bound::Unbounded),
+            columns: None,
+            reverse: false,
+            limit: None,
+            with_keys: false,
+            read_ahead: None,
+            conditions: Vec::new(),
+        }
+    }
+}
+
+impl StoreSnapshot {
+    /// Rows of a table at an epoch, in key order, as batches of up to a few thousand rows.
+    /// Tombstones and newer rows are not shown. An epoch below the table's committed one (a commit
+    /// came in between) is an error of kind `Conflict`: read the frontier again.
+    pub fn scan(
+        &self,
+        table: TableId,
+        epoch: Epoch,
+        options: ScanOptions,
+    ) -> BoxStream<'static, Result<RecordBatch>> {
+        scan(self.clone(), table, epoch, options)
+    }
+
+    /// Scans one range after the other, in place of `options.range`. Ascending ranges are fetched
+    /// concurrently from a remote store.
+    pub fn scan_ranges(
+        &self,
+        table: TableId,
+        epoch: Epoch,
+        ranges: Vec<KeyRange>,
+        options: ScanOptions,
+    ) -> BoxStream<'static, Result<RecordBatch>> {
+        scan_ranges(self.clone(), table, epoch, ranges, options)
+    }
 }

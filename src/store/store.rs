@@ -6,13 +6,16 @@
 
 use crate::block::{self, BlockEpochs, SortedBlock};
 use crate::buffer::{SealedTable, SharedBuffer};
-use crate::compaction::{CompactionLog, CompactionScheduler};
-use crate::history::HistoryRetention;
+use crate::deletion::{BackupFileCache, DeadFiles, OwnershipCheck};
 use crate::levels::{OpenFiles, OpenVersion};
+use crate::logged::{EncodedSchemas, encode_all};
+use crate::retention::HistoryRetention;
+use crate::scheduler::CompactionScheduler;
+use crate::scheduler::records::CompactionLog;
 use crate::snapshot::{StoreSnapshot, unknown};
 use crate::sst::read::ReadContext;
-use crate::upload::{self, SstOptions, UploadTable};
-use crate::{backup, garbage, memtable};
+use crate::sst::write::SstOptions;
+use crate::upload::{self, UploadTable};
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 use eddyline_env::{clock, random, spawn};
@@ -110,7 +113,7 @@ pub(crate) struct StoreInner {
     pub context: Arc<ReadContext>,
     pub scheduler: Mutex<CompactionScheduler>,
     pub compaction_slots: Semaphore,
-    pub costs: Mutex<crate::stats::CostEstimator>,
+    pub costs: Mutex<crate::costs::CostEstimator>,
     state: Mutex<StoreState>,
     /// Notified when the buffer shrinks.
     admitted: Notify,
@@ -119,7 +122,7 @@ pub(crate) struct StoreInner {
     /// Changes whenever the set of files does.
     pub level_0_files: watch::Sender<usize>,
     is_logging_suspended: AtomicBool,
-    logged_schemas: Arc<memtable::EncodedSchemas>,
+    logged_schemas: Arc<EncodedSchemas>,
     buffer_gauge: metrics::Gauge,
     memtable_gauge: metrics::Gauge,
     /// Set at shutdown to cancel compactions.
@@ -129,9 +132,9 @@ pub(crate) struct StoreInner {
     pub compactions: CompactionLog,
     pub history: HistoryRetention,
     /// Files that other nodes may still read.
-    pub dead: garbage::DeadFiles,
-    pub backups: backup::BackupFileCache,
-    pub ownership_check: OnceLock<backup::OwnershipCheck>,
+    pub dead: DeadFiles,
+    pub backups: BackupFileCache,
+    pub ownership_check: OnceLock<OwnershipCheck>,
 }
 
 struct StoreState {
@@ -195,8 +198,8 @@ impl Store {
             encoders: Arc::default(),
             compactions: CompactionLog::default(),
             history: HistoryRetention::default(),
-            dead: garbage::DeadFiles::default(),
-            backups: backup::BackupFileCache::default(),
+            dead: DeadFiles::default(),
+            backups: BackupFileCache::default(),
             ownership_check: OnceLock::new(),
         };
         inner.memtable_gauge.set(inner.levels().version.memtable.bytes() as f64);
@@ -354,12 +357,9 @@ impl Store {
         let mut guard = UploadGuard { store: self, tickets: Some(&tickets) };
         let mut logged = Vec::new();
         if self.fits_in_log(&shares, &levels.version) {
-            logged = memtable::encode_all(
-                std::mem::take(&mut shares),
-                epoch,
-                self.inner.logged_schemas.clone(),
-            )
-            .await?;
+            logged =
+                encode_all(std::mem::take(&mut shares), epoch, self.inner.logged_schemas.clone())
+                    .await?;
         }
         let shares = shares.into_iter().map(|share| {
             let table = share.table;
@@ -526,15 +526,6 @@ impl Store {
     /// The object store.
     pub fn objects(&self) -> &ObjectStorage {
         &self.inner.objects
-    }
-
-    /// Deletes files that no commit can name any more and that no reader or backup needs. Returns
-    /// how many.
-    pub async fn collect_garbage(
-        &self,
-        authority: &dyn garbage::DeletionAuthority,
-    ) -> Result<usize> {
-        garbage::collect(&self.inner, authority).await
     }
 }
 

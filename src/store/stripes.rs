@@ -9,7 +9,7 @@ use crate::block::{BlockEpochs, SortedBlock};
 use crate::get::{gather, load};
 use crate::levels::FilePart;
 use crate::sst::read::SstSection;
-use crate::window::{VNODE_BYTES, VnodeBounds, suffix, vnode_of};
+use crate::vnode_bounds::{VNODE_BYTES, VnodeBounds, suffix, vnode_of};
 use arrow::array::BinaryArray;
 use eddyline_types::Result;
 use std::ops::Range;

@@ -3,10 +3,9 @@
 
 use crate::block::{BlockEpochs, SortedBlock};
 use crate::buffer::SealedTable;
-use crate::scan::chains;
-use crate::source::BlockSource;
-use crate::spill::{SpilledRuns, merge};
-use crate::sst::write::SstBuilder;
+use crate::source::{BlockSource, chains};
+use crate::spilled_runs::{SpilledRuns, merge};
+use crate::sst::write::{SstBuilder, SstOptions};
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 use eddyline_protocol::SstInfo;
@@ -48,15 +47,6 @@ impl UploadTable {
             None => Ok(self.blocks.first().map(|block| block.rows.schema())),
         }
     }
-}
-
-/// Sizes and format of what is written.
-#[derive(Clone, Copy, serde::Serialize, serde::Deserialize)]
-pub(crate) struct SstOptions {
-    pub block_bytes: usize,
-    pub file_bytes: usize,
-    /// The newest SST format that all nodes read.
-    pub format: u32,
 }
 
 /// Merges and encodes the tables (ascending ids) into files, which go out one by one. Runs on a

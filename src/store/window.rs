@@ -7,18 +7,17 @@ use crate::get::{gather, load};
 use crate::levels::{FilePart, TableRun};
 use crate::snapshot::StoreSnapshot;
 use crate::source::check_schema;
-use crate::sst::read::SstSection;
 use crate::stripes::stripe;
+use crate::vnode_bounds::{VNODE_BYTES, VnodeBounds, suffix};
 use arrow::array::ArrayRef;
 use arrow::datatypes::SchemaRef;
 use eddyline_types::key::KeyRange;
-use eddyline_types::{Epoch, Result, TableId, TableKeyCodec, VNode};
-use futures::future::try_join_all;
+use eddyline_types::{Epoch, Result, TableId, VNode};
+use futures::future::{BoxFuture, try_join_all};
 use std::cmp::Ordering;
 use std::ops::{Bound, Range};
 use std::sync::Arc;
 
-pub(crate) const VNODE_BYTES: usize = size_of::<VNode>();
 /// Memory of the blocks that one read may hold.
 const MAX_BYTES: usize = 32 << 20;
 /// Blocks that are requested together from a remote store.
@@ -64,70 +63,6 @@ pub struct WindowPage {
     pub rows: usize,
     /// What is left of the window.
     pub rest: Option<KeyWindow>,
-}
-
-/// A table key without its vnode.
-pub(crate) fn suffix(key: &[u8]) -> &[u8] {
-    &key[VNODE_BYTES..]
-}
-
-pub(crate) fn vnode_of(key: &[u8]) -> VNode {
-    TableKeyCodec::vnode_of_key(key).unwrap_or_default()
-}
-
-/// A key range as table keys of one vnode at a time.
-pub(crate) struct VnodeBounds {
-    low: Vec<u8>,
-    high: Vec<u8>,
-    has_end: bool,
-}
-
-impl VnodeBounds {
-    pub(crate) fn new(start: &[u8], end: Option<&[u8]>) -> Self {
-        let [low, high] =
-            [start, end.unwrap_or_default()].map(|key| [&[0; VNODE_BYTES], key].concat());
-        VnodeBounds { low, high, has_end: end.is_some() }
-    }
-
-    pub(crate) fn enter(&mut self, vnode: VNode) -> &Self {
-        self.low[..VNODE_BYTES].copy_from_slice(&vnode.to_be_bytes());
-        self.high[..VNODE_BYTES]
-            .copy_from_slice(&(vnode + VNode::from(!self.has_end)).to_be_bytes());
-        self
-    }
-
-    pub(crate) fn blocks(&self, section: &SstSection) -> Range<usize> {
-        let first = section.first_block_from(&self.low);
-        let later = &section.index.first_keys[first..];
-        let is_inside = |key: &[u8]| *key < *self.high;
-        let candidates =
-            if later.get(1).is_some_and(|key| !is_inside(key)) { &later[..1] } else { later };
-        first..first + candidates.partition_point(|key| is_inside(key))
-    }
-
-    fn rows(&self, block: &SortedBlock) -> Range<usize> {
-        self.rows_from(block, block.near(&self.low))
-    }
-
-    fn rows_from(&self, block: &SortedBlock, from: usize) -> Range<usize> {
-        let start = block.gallop(from, &self.low);
-        start..block.gallop(start, &self.high)
-    }
-
-    /// Visits a block's rows in the range, vnode by vnode.
-    pub(crate) fn for_each_vnode(
-        &mut self,
-        block: &SortedBlock,
-        mut visit: impl FnMut(Range<usize>),
-    ) {
-        let (mut row, mut next) = (0, 0);
-        while row < block.len() {
-            let vnode = vnode_of(block.key(row)).max(next);
-            let rows = self.enter(vnode).rows_from(block, row);
-            (row, next) = (rows.end, vnode + 1);
-            visit(rows);
-        }
-    }
 }
 
 /// The first row versions of a window among the sources searched so far.
@@ -379,5 +314,20 @@ impl Candidates<'_> {
             None => gather(&blocks, &rows, stored, Some(columns))?.into_parts().1,
         };
         Ok(Some(WindowPage { columns, rows: rows.len(), rest }))
+    }
+}
+
+impl StoreSnapshot {
+    /// The first rows of a window, in its order. It ignores an overlay. `None`: they are too many
+    /// or too large, and need a scan.
+    pub fn read_window<'a>(
+        &'a self,
+        table: TableId,
+        epoch: Epoch,
+        window: &'a KeyWindow,
+        limit: WindowLimit,
+        columns: &'a [usize],
+    ) -> BoxFuture<'a, Result<Option<WindowPage>>> {
+        Box::pin(read(self, table, epoch, window, limit, columns))
     }
 }

@@ -7,7 +7,7 @@
 mod desired;
 mod reconcile;
 
-use crate::admin::CommandOutput;
+use crate::output::CommandOutput;
 use desired::{DesiredObjects, ScopedStatement};
 use eddyline_serving::CancelToken;
 use eddyline_session::run::run_text;

@@ -1,7 +1,7 @@
 //! Runs the statements that bring a database to what files define, and reports them.
 
 use super::desired::{DesiredObject, DesiredObjects, ScopedStatement};
-use crate::admin::CommandOutput;
+use crate::output::CommandOutput;
 use crate::steps::replace::redefine_view;
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::{Catalog, LostState, Relation};

@@ -15,7 +15,7 @@ use eddyline_protocol::{
 };
 use eddyline_serving::CancelToken;
 use eddyline_session::frontend::Frontend;
-use eddyline_session::run::idempotency::internal_session;
+use eddyline_session::internal::internal_session;
 use eddyline_session::write::locks;
 use eddyline_types::{ObjectId, Result};
 use tokio::sync::watch;

@@ -1,9 +1,10 @@
 //! CREATE of a relation.
 
 use super::{DdlRun, staging};
-use crate::{cdc, jobs};
+use crate::capture;
+use crate::jobs::{self, POLL_INTERVAL, background_notice};
 use eddyline_connect::Redactor;
-use eddyline_env::{clock, spawn};
+use eddyline_env::{clock, random, spawn};
 use eddyline_protocol::backfill::JobOptions;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::database::stored_schema;
@@ -20,7 +21,7 @@ use eddyline_session::run::copy::quoted;
 use eddyline_session::session::Session;
 use eddyline_session::write::commit;
 use eddyline_sql::statement::{CreateRelation, DiscoveredSchema, ParsedStatement};
-use eddyline_types::{ObjectId, Result, SqlState};
+use eddyline_types::{Error, ObjectId, Result, SqlState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,13 +64,13 @@ impl DdlRun<'_> {
         }
         if is_in_background(self.session, create) {
             if !self.session.transaction.is_open() {
-                self.notices.extend(jobs::in_background(self.session, create, self.cancel).await?);
+                self.notices.extend(in_background(self.session, create, self.cancel).await?);
                 return Ok(());
             }
             self.notices
                 .push(Notice::notice("background_ddl has no effect inside a transaction block"));
         }
-        let named = cdc::with_generated_names(&self.session.view.stored(), create)?;
+        let named = capture::with_generated_names(&self.session.view.stored(), create)?;
         let (id, relation) =
             (self.build(named.as_ref().unwrap_or(create), None).await?, &create.relation);
         if !self.session.view.is_dry_run() {
@@ -356,4 +357,36 @@ pub(crate) async fn refresh_schema(
         )));
     }
     eddyline_session::run::run_text(session, &alter, cancel).await
+}
+
+/// CREATE with `background_ddl`: returns when the job has begun, or has failed before that.
+pub(crate) async fn in_background(
+    session: &Session,
+    create: &CreateRelation,
+    cancel: &CancelToken,
+) -> Result<Vec<Notice>> {
+    let (coordinator, mut new, relation) =
+        (session.frontend.coordinator().clone(), new_relation(session, create)?, &create.relation);
+    let mut notices: Vec<Notice> = create.notices.iter().map(Notice::notice).collect();
+    new.options.is_background = true;
+    let mut task = spawn::task("CREATE in the background", async move {
+        let created =
+            create_on_nodes(&*coordinator, random::next_u64(), &new, &CancelToken::default()).await;
+        if let Err(error) = &created {
+            tracing::warn!(name = new.relation.name, %error, "background CREATE failed");
+        }
+        created
+    });
+    loop {
+        if let Some(ended) = clock::timeout(POLL_INTERVAL, &mut task).await {
+            return ended
+                .map_err(|e| Error::internal(format!("CREATE task failed: {e}")))?
+                .map(|id| notices.into_iter().chain([background_notice(id)]).collect());
+        }
+        cancel.check()?;
+        if let Some(found) = session.catalog().find_any(&relation.schema_name, &relation.name) {
+            notices.push(background_notice(found.id));
+            return Ok(notices);
+        }
+    }
 }

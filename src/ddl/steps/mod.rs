@@ -15,7 +15,7 @@ mod rows;
 pub(crate) mod staging;
 mod subscriptions;
 
-use crate::cdc;
+use crate::capture;
 use arrow::array::ArrayRef;
 use eddyline_protocol::catalog::{CatalogChange, SecretDef};
 use eddyline_protocol::{Catalog, ConnectorSpec, Relation};
@@ -40,7 +40,7 @@ pub(crate) struct DdlRun<'a> {
     /// Sources and tables of change data capture that it has created.
     cdc_relations: Vec<ObjectId>,
     /// The connection that they share.
-    upstream: cdc::UpstreamConnection,
+    upstream: capture::UpstreamConnection,
     /// See [`DdlStatement::resends_upserts`].
     resends_upserts: bool,
     /// See [`DdlStatement::alter_connector`].
@@ -155,7 +155,7 @@ pub(crate) async fn run(
         }
         done => drop(done?),
     }
-    notices.extend(cdc::wait_briefly(session, &cdc_relations, cancel).await);
+    notices.extend(capture::wait_briefly(session, &cdc_relations, cancel).await);
     let tag = if ddl.tag == "SELECT" {
         CommandTag::Affected("SELECT", loaded)
     } else {

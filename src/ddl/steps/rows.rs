@@ -17,8 +17,8 @@ use eddyline_serving::write::constraints::{
 };
 use eddyline_serving::write::keys::KeySpec;
 use eddyline_serving::write::rows::fitted;
-use eddyline_session::run::query;
 use eddyline_session::write::bulk::{self, BulkWrite, WriteChecks};
+use eddyline_session::write::pin;
 use eddyline_session::write::request::CommitRequest;
 use eddyline_session::write::{commit, constraints, statement};
 use eddyline_sql::statement::{
@@ -44,11 +44,11 @@ impl DdlRun<'_> {
         let is_rewrite =
             load.reads.iter().all(|read| self.session.transaction.exclusive.contains(read));
         let point = if is_rewrite {
-            query::latest(self.session, &load.reads)?
+            pin::latest(self.session, &load.reads)?
         } else {
-            query::pin(self.session, &load.reads, self.cancel).await?
+            pin::pin(self.session, &load.reads, self.cancel).await?
         };
-        self.notices.extend(query::stale_warnings(&point, &load.reads));
+        self.notices.extend(pin::stale_warnings(&point, &load.reads));
         let run = QueryRun {
             query: &load.rows,
             parameters: self.parameters,
@@ -72,7 +72,7 @@ impl DdlRun<'_> {
 
     async fn store(&self, table: ObjectId, batches: Vec<RecordBatch>) -> Result<()> {
         let Some(first) = batches.iter().find(|batch| batch.num_rows() > 0) else { return Ok(()) };
-        let point = query::latest(self.session, &[table])?;
+        let point = pin::latest(self.session, &[table])?;
         let (relation, rows) =
             (point.relation(table)?.0, concat_batches(first.schema_ref(), &batches)?);
         let mut columns = Vec::new();
@@ -132,7 +132,7 @@ impl DdlRun<'_> {
             staging::reserve_columns(self.session, dml.relation, self.cancel).await?;
         }
         constraints::check_deferred(self.session, Some(dml.relation), self.cancel).await?;
-        let point = query::latest(self.session, &[dml.relation])?;
+        let point = pin::latest(self.session, &[dml.relation])?;
         let numbers = self.session.numbers.clone();
         let request = statement::request(dml, &numbers, &[], self.cancel);
         let parts = self
@@ -212,8 +212,7 @@ impl DdlRun<'_> {
             .foreign_keys
             .iter()
             .find(|key| matches!(rule, ValidationRule::Constraint(name) if key.name == *name));
-        let point =
-            query::latest(self.session, &[table.id, key.map_or(table.id, |key| key.parent)])?;
+        let point = pin::latest(self.session, &[table.id, key.map_or(table.id, |key| key.parent)])?;
         let reference = key.map(|key| ResolvedForeignKey::new(&point, &table, key)).transpose()?;
         let columns = if let ValidationRule::NotNull(column) = rule {
             vec![*column]
@@ -266,7 +265,7 @@ impl DdlRun<'_> {
             return Ok(());
         };
         let (point, spec) =
-            (query::latest(self.session, &[of.table, index.id])?, KeySpec::of_index(index.id, of));
+            (pin::latest(self.session, &[of.table, index.id])?, KeySpec::of_index(index.id, of));
         if RelationReader::new(&point, of.table)?.has_spilled_rows() {
             return self
                 .cancel

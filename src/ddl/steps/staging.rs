@@ -5,7 +5,7 @@
 //! crash at any point leaves the catalog as it was.
 
 use super::{DdlRun, connector_columns};
-use crate::cdc;
+use crate::capture;
 use eddyline_env::{clock, random, spawn};
 use eddyline_protocol::catalog::{CatalogChange, SecretDef, secret_name};
 use eddyline_protocol::staging::StagingOwner;
@@ -240,8 +240,11 @@ pub(crate) async fn clean_up(
         }
     }
     idempotency::forget_dropped(frontend);
-    [cdc::release(frontend, before).await, super::subscriptions::release(frontend, before).await]
-        .concat()
+    [
+        capture::release(frontend, before).await,
+        super::subscriptions::release(frontend, before).await,
+    ]
+    .concat()
 }
 
 /// Drops the staged relations of one transaction, or of all on this node, in the background.
@@ -271,7 +274,7 @@ pub(crate) fn discard_staged(
             let before = frontend.catalog();
             match frontend.coordinator().change_catalog(CatalogChange::Batch(changes.clone())).await
             {
-                Ok(()) => return drop(cdc::release(&frontend, &before).await),
+                Ok(()) => return drop(capture::release(&frontend, &before).await),
                 Err(error) => tracing::warn!(%error, "staged relations are not discarded yet"),
             }
         }

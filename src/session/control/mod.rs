@@ -1,46 +1,39 @@
 //! What a session shares with the functions that its queries call: advisory locks, LISTEN and
 //! NOTIFY, and signals to other sessions.
 
-pub(crate) mod advisory;
 mod notify;
-
-pub(crate) use notify::NotificationRelay;
 
 use crate::budget::ClientMemoryAccount;
 use crate::frontend::Frontend;
 use crate::outcome::Notice;
 use crate::registry::SessionEntry;
 use arrow::array::ArrayRef;
-use arrow::datatypes::DataType;
-use eddyline_env::{clock, spawn};
+use eddyline_env::spawn;
 use eddyline_protocol::function::Routine;
-use eddyline_serving::system::functions::{number, string, volatile};
-use eddyline_serving::system::{ScalarUDF, ScalarValue};
 use eddyline_serving::{CancelReason, LockGuard};
 use eddyline_types::{Error, Result, SqlState};
 use notify::QueuedNotification;
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 /// The session state that SQL functions can change.
 pub(crate) struct SessionControl {
-    frontend: Frontend,
-    entry: Arc<SessionEntry>,
+    pub(crate) frontend: Frontend,
+    pub(crate) entry: Arc<SessionEntry>,
     /// Is charged for the notifications of the open transaction.
     account: ClientMemoryAccount,
-    state: Mutex<ControlState>,
+    pub(crate) state: Mutex<ControlState>,
 }
 
 #[derive(Default)]
-struct ControlState {
+pub(crate) struct ControlState {
     is_in_transaction: bool,
-    lock_timeout_ms: u64,
+    pub(crate) lock_timeout_ms: u64,
     /// Advisory locks of the session, by name and exclusive mode: one for each time that it was
     /// taken.
-    advisory: HashMap<(Vec<u8>, bool), Vec<SharedLockGuard>>,
-    advisory_owner: i32,
+    pub(crate) advisory: HashMap<(Vec<u8>, bool), Vec<SharedLockGuard>>,
+    pub(crate) advisory_owner: i32,
     /// Actions to finish at the end of the transaction, in order.
     pending: Vec<PendingAction>,
     /// The notifications among them.
@@ -49,7 +42,7 @@ struct ControlState {
 
 type SharedLockGuard = Arc<Mutex<LockGuard>>;
 
-enum PendingAction {
+pub(crate) enum PendingAction {
     Lock(SharedLockGuard),
     Listen(Option<String>, bool),
     Notify(QueuedNotification, crate::budget::MemoryCharge),
@@ -97,7 +90,7 @@ impl SessionControl {
     }
 
     /// Adds something to the transaction. Outside one it takes effect at once.
-    async fn defer(&self, pending: PendingAction) -> Result<()> {
+    pub(crate) async fn defer(&self, pending: PendingAction) -> Result<()> {
         if self.state.lock().is_in_transaction {
             self.state.lock().pending.push(pending);
             return Ok(());
@@ -122,7 +115,7 @@ impl SessionControl {
     }
 
     /// Blocks inside a SQL function. This is safe because queries run on dedicated threads.
-    fn block_on<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+    pub(crate) fn block_on<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         spawn::waiting(|| spawn::handle().block_on(self.entry.cancel().race(work)))
     }
 
@@ -149,7 +142,7 @@ impl SessionControl {
     }
 
     /// `pg_cancel_backend` and `pg_terminate_backend`, for the sessions of this frontend.
-    fn signal(&self, user: &str, process_id: i64, terminates: bool) -> Result<bool> {
+    pub(crate) fn signal(&self, user: &str, process_id: i64, terminates: bool) -> Result<bool> {
         let entries = self.frontend.registry().entries();
         let Some(other) =
             entries.iter().find(|other| i64::from(other.key().process_id) == process_id)
@@ -172,46 +165,4 @@ impl SessionControl {
         }
         Ok(true)
     }
-}
-
-/// The result of a `void` function.
-fn void() -> Option<ScalarValue> {
-    Some(ScalarValue::Utf8(Some(String::new())))
-}
-
-/// The functions, for a user.
-pub(crate) fn functions(control: &Arc<SessionControl>, user: &str) -> Vec<ScalarUDF> {
-    let mut all = advisory::functions(control);
-    for (name, terminates) in [("pg_cancel_backend", false), ("pg_terminate_backend", true)] {
-        let (control, user) = (control.clone(), user.to_owned());
-        all.push(volatile(name, DataType::Boolean, move |row| {
-            number(row.first())
-                .map(|id| control.signal(&user, id, terminates).map(ScalarValue::from))
-                .transpose()
-        }));
-    }
-    let own = control.clone();
-    all.push(volatile("pg_notify", DataType::Utf8, move |row| {
-        own.block_on(own.notify(
-            &string(row.first()).unwrap_or_default(),
-            &string(row.get(1)).unwrap_or_default(),
-        ))
-        .map(|()| void())
-    }));
-    let own = control.clone();
-    all.push(volatile("pg_sleep", DataType::Utf8, move |row| {
-        let seconds = row.first().and_then(|value| {
-            eddyline_expr::assignment::assign(&value.to_array().ok()?, &DataType::Float64).ok()
-        });
-        let Some(ScalarValue::Float64(Some(seconds))) =
-            seconds.and_then(|array| ScalarValue::try_from_array(&array, 0).ok())
-        else {
-            return Ok(None);
-        };
-        own.block_on(async {
-            clock::sleep(Duration::from_secs_f64(seconds.clamp(0.0, 1e9).max(0.0))).await;
-            Ok(void())
-        })
-    }));
-    all
 }

@@ -6,7 +6,6 @@ use crate::frontend::Frontend;
 use eddyline_env::{clock, spawn};
 use eddyline_protocol::catalog::{CatalogChange, Notification};
 use eddyline_types::{Error, NodeId, Result, SqlState};
-use parking_lot::Mutex;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,17 +22,13 @@ const ENTRY_BYTES: usize =
 
 /// A notification that waits for its transaction's commit.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) struct QueuedNotification(Arc<Notification>);
+pub(crate) struct QueuedNotification(Arc<Notification>);
 
 impl Hash for QueuedNotification {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (&self.0.channel, &self.0.payload).hash(state);
     }
 }
-
-/// How many notifications of the cluster a frontend has passed on; `None`: nobody listens there.
-#[derive(Default)]
-pub(crate) struct NotificationRelay(Mutex<Option<u64>>);
 
 fn deliver(frontend: &Frontend, notifications: &[Arc<Notification>]) {
     for entry in frontend.registry().entries() {

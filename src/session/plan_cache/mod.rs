@@ -4,47 +4,23 @@
 //! is planned with parameters for the literals that have changed. That plan is kept if it has the
 //! same result type and access paths as the statement's own.
 
-mod literals;
-pub(crate) mod shape;
 pub(crate) mod shared;
 
-use crate::session::{PreparedStatement, Session, SessionStatement};
+use crate::literals;
+use crate::literals::SqlLiteral;
+use crate::session::Session;
+use crate::session::caches::{CachedShape, PlanCache, ShapePlan};
+use crate::statement::{PreparedStatement, SessionStatement};
 use arrow::array::ArrayRef;
 use arrow::datatypes::DataType;
 use eddyline_env::clock;
-use literals::SqlLiteral;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 const MAX_TEXT: usize = 4096;
 const MAX_SHAPES: usize = 256;
 /// Memory of one session's cache.
 const MAX_BYTES: usize = 4 << 20;
-
-/// Plans that are valid for one catalog and one set of settings.
-#[derive(Default)]
-pub(crate) struct PlanCache {
-    /// By shape, and by the declared types of a statement's own parameters.
-    shapes: HashMap<(String, Vec<Option<DataType>>), CachedShape>,
-    bytes: usize,
-    catalog_version: (u64, u64),
-    settings: Arc<BTreeMap<String, String>>,
-    /// The binder evaluates `'today'`, and every day starts at a full minute.
-    minute: u64,
-}
-
-struct CachedShape {
-    /// The text of each literal that has never changed.
-    constants: Vec<Option<String>>,
-    plan: ShapePlan,
-}
-
-enum ShapePlan {
-    Unplanned,
-    Shared(Arc<PreparedStatement>),
-    /// Each statement needs its own.
-    Unshared,
-}
 
 fn current_minute() -> u64 {
     clock::unix_millis() / 60_000

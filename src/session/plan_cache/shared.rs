@@ -1,17 +1,10 @@
 //! Plans that the sessions of REST requests share, since each of those runs only one request.
 
 use super::{MAX_BYTES, MAX_SHAPES, current_minute, is_candidate, mentions_now};
-use crate::session::{PreparedStatement, Session};
-use parking_lot::Mutex;
-use std::collections::HashMap;
+use crate::frontend::caches::SharedPlanKey;
+use crate::session::Session;
+use crate::statement::PreparedStatement;
 use std::sync::Arc;
-
-/// The text, the database, the login and the current role.
-type SharedPlanKey = [String; 4];
-
-/// Each plan with the minute in which it is valid.
-#[derive(Default)]
-pub(crate) struct SharedPlans(Mutex<HashMap<SharedPlanKey, (u64, Arc<PreparedStatement>)>>);
 
 impl Session {
     /// `None` once the session has changed the catalog: it may then see objects that no other does.

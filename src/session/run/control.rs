@@ -16,15 +16,6 @@ fn only_in_blocks(command: &str) -> String {
     format!("{command} can only be used in transaction blocks")
 }
 
-/// Whether a statement may run in a block that has failed.
-pub(crate) fn ends_failure(statement: &TransactionStatement) -> bool {
-    use TransactionStatement as T;
-    matches!(
-        statement,
-        T::Commit { .. } | T::Rollback { .. } | T::Savepoint { kind: SavepointKind::RollBack, .. }
-    )
-}
-
 pub(crate) async fn run(
     session: &mut Session,
     statement: &TransactionStatement,

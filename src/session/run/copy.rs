@@ -1,14 +1,16 @@
 //! COPY and REST ingestion, which share the write path of INSERT.
 
+use super::query;
 use crate::budget::MemoryCharge;
 use crate::connectors::AuthorizedConnector;
 use crate::defaults::column_defaults;
 use crate::outcome::{CommandTag, Notice, StatementOutcome};
+use crate::plan_validity::PlanDependencies;
 use crate::prepared::BindEnvironment;
-use crate::run::query;
-use crate::session::{Session, SessionStatement};
+use crate::session::Session;
+use crate::statement::SessionStatement;
 use crate::write::bulk::{self, BulkWrite, WriteChecks};
-use crate::write::plan_validity::PlanDependencies;
+use crate::write::pin::pin;
 use crate::write::retry::{RetryReason, Retryable, StatementStart, with_retries};
 use crate::write::{commit, statement};
 use arrow::array::{ArrayRef, AsArray, RecordBatch, RecordBatchOptions, new_null_array};
@@ -181,7 +183,7 @@ impl RowInsert<'_> {
     async fn write_parts(&mut self, copy: &CopyIn, cancel: &CancelToken) -> Result<u64> {
         let session = &mut *self.session;
         session.check_table_writable(copy.relation, "COPY FROM")?;
-        let table = query::pin(session, &[copy.relation], cancel).await?.relation(copy.relation)?.0;
+        let table = pin(session, &[copy.relation], cancel).await?.relation(copy.relation)?.0;
         let mut write = BulkWrite::begin(session, &table, true, WriteChecks::All, cancel).await?;
         let mut next = self.rows.take();
         while let Some((rows, rest)) = next.zip(self.rest.as_mut()) {

@@ -3,8 +3,9 @@
 //! Each table has its own key table, so only those two share a domain. It is created on first use
 //! and dropped with its table.
 
-use crate::frontend::{ClientProtocol, DATABASE, Frontend, SessionOptions};
-use crate::run::copy;
+use super::copy;
+use crate::frontend::Frontend;
+use crate::internal::{SCHEMA, as_root, internal_table};
 use crate::session::Session;
 use crate::write::{commit, constraints, locks};
 use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch, StringArray};
@@ -12,31 +13,17 @@ use arrow::datatypes::Int64Type;
 use eddyline_env::{clock, spawn};
 use eddyline_protocol::Relation;
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
-use eddyline_protocol::role::ROOT;
 use eddyline_serving::reader::RelationReader;
 use eddyline_serving::{CancelToken, ReadFreshness};
 use eddyline_types::{Epoch, Error, ObjectId, Result, SqlState};
-use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The schema of the key tables.
-const SCHEMA: &str = eddyline_protocol::catalog::REQUESTS_SCHEMA;
-/// Minimum retention of a key.
-const KEY_RETENTION: &str = "24 hours";
 /// How often expired keys are deleted while a table receives new ones.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
-/// How often the catalog is polled for a new key table.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
-const MAX_POLLS: usize = 1000;
 /// Maximum key length in characters.
 const MAX_KEY: usize = 255;
-
-/// When old keys were deleted last, by table.
-#[derive(Default)]
-pub(crate) struct IdempotencySweeps(Mutex<HashMap<ObjectId, clock::Instant>>);
 
 /// A request that the client may retry.
 #[derive(Clone, Copy, Debug)]
@@ -138,48 +125,6 @@ pub(crate) async fn keys_of(frontend: &Frontend, relation: &Relation) -> Result<
     internal_table(frontend, &format!("of_{}", relation.id)).await
 }
 
-/// Gets or creates an internal key table.
-pub(crate) async fn internal_table(frontend: &Frontend, name: &str) -> Result<Arc<Relation>> {
-    if let Some(found) = frontend.catalog().find(SCHEMA, name) {
-        return Ok(found.clone());
-    }
-    as_root(frontend, &format!("CREATE SCHEMA IF NOT EXISTS {SCHEMA}")).await?;
-    let columns = "key VARCHAR PRIMARY KEY, body VARCHAR, rows BIGINT, at BIGINT";
-    as_root(frontend, &format!("CREATE TABLE IF NOT EXISTS {SCHEMA}.{name} ({columns})")).await?;
-    // Another request may be making it.
-    for _ in 0..MAX_POLLS {
-        if let Some(found) = frontend.catalog().find(SCHEMA, name) {
-            return Ok(found.clone());
-        }
-        clock::sleep(POLL_INTERVAL).await;
-    }
-    Err(Error::unavailable("idempotency key table is not ready")
-        .with_hint("Send the request again."))
-}
-
-/// An internal session with synchronous commit.
-pub fn internal_session(frontend: &Frontend, database: &str) -> Result<Session> {
-    let options = SessionOptions {
-        protocol: ClientProtocol::Http,
-        user: ROOT.into(),
-        database: database.into(),
-        peer: "the server itself".into(),
-        settings: vec![
-            ("synchronous_commit".into(), "on".into()),
-            ("default_transaction_isolation".into(), "read committed".into()),
-        ],
-    };
-    frontend.open(options)
-}
-
-async fn as_root(frontend: &Frontend, sql: &str) -> Result<()> {
-    let mut session = internal_session(frontend, DATABASE)?;
-    for statement in session.parse(sql)? {
-        session.run(&statement).await?;
-    }
-    Ok(())
-}
-
 /// Deletes old keys in the background, now and then.
 fn sweep(frontend: &Frontend, keys: &Relation) {
     let now = clock::now();
@@ -224,3 +169,6 @@ pub fn forget_dropped(frontend: &Frontend) {
         }
     });
 }
+
+/// Minimum retention of a key.
+pub(crate) const KEY_RETENTION: &str = "24 hours";

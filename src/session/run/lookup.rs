@@ -1,7 +1,7 @@
 //! Batched primary key lookups that bypass SQL planning.
 
-use crate::run::query;
 use crate::session::Session;
+use crate::write::pin::{pin, stale_warnings};
 use arrow::array::{Array, ArrayRef, RecordBatch};
 use eddyline_protocol::Relation;
 use eddyline_serving::CancelToken;
@@ -45,7 +45,7 @@ pub(crate) async fn epoch_of(
     if relation.table.is_none() {
         return Ok(None);
     }
-    query::pin(session, &[relation.id], cancel).await?.epoch(relation.id).map(Some)
+    pin(session, &[relation.id], cancel).await?.epoch(relation.id).map(Some)
 }
 
 /// `key` has one array per column of `relation.key`; NULL matches nothing. Returns `None` if the
@@ -58,7 +58,7 @@ pub(crate) async fn lookup(
     cancel: &CancelToken,
 ) -> Result<Option<KeyLookupRows>> {
     check_readable(session, relation)?;
-    let point = query::pin(session, &[relation.id], cancel).await?;
+    let point = pin(session, &[relation.id], cancel).await?;
     let reader = RelationReader::new(&point, relation.id)?;
     let stored = reader.desc().key_columns();
     let in_order = stored
@@ -74,7 +74,7 @@ pub(crate) async fn lookup(
     let keys = reader.desc().key_codec()?.encode(&in_order, count)?;
     let (places, rows) = cancel.race(reader.get(&keys, columns)).await?;
     let is_asked = |place: &usize| key.iter().all(|column| !column.is_null(*place));
-    let (epoch, notices) = (Some(reader.epoch()), query::stale_warnings(&point, &[relation.id]));
+    let (epoch, notices) = (Some(reader.epoch()), stale_warnings(&point, &[relation.id]));
     if places.iter().all(is_asked) {
         return Ok(Some(KeyLookupRows { places, rows, epoch, notices }));
     }

@@ -8,7 +8,7 @@
 pub(crate) mod control;
 pub mod copy;
 pub mod cursor;
-pub(crate) mod failures;
+pub(crate) mod entry;
 pub mod idempotency;
 pub mod lookup;
 pub mod named_statements;
@@ -17,10 +17,12 @@ pub mod settings;
 pub mod subscribe;
 mod vectors;
 
+use crate::failures;
 use crate::outcome::{CommandTag, Notice, StatementOutcome};
-use crate::prepared::{BindEnvironment, PreparedStatement};
+use crate::plan_validity::PlanDependencies;
+use crate::prepared::BindEnvironment;
 use crate::session::Session;
-use crate::write::plan_validity::PlanDependencies;
+use crate::statement::{PreparedStatement, ends_failure};
 use crate::write::retry::{RetryReason, Retryable, StatementStart, with_retries};
 use crate::write::{commit, compound, statement};
 use arrow::array::ArrayRef;
@@ -50,8 +52,7 @@ pub(crate) async fn run(
         // have failed.
         Err(e) => return Err(session.transaction.check_alive().err().unwrap_or(e)),
     };
-    if !matches!(&*bound, BoundStatement::Transaction(statement) if control::ends_failure(statement))
-    {
+    if !matches!(&*bound, BoundStatement::Transaction(statement) if ends_failure(statement)) {
         session.transaction.check_alive()?;
         session.view.check()?;
     }

@@ -1,16 +1,15 @@
 //! SQL-level prepared statements: PREPARE, EXECUTE, DEALLOCATE.
 
 use crate::outcome::{CommandTag, StatementOutcome};
-use crate::prepared::{NamedStatement, PreparedStatement, unknown_statement};
-use crate::session::{Session, SessionStatement};
+use crate::prepared::unknown_statement;
+use crate::session::Session;
+use crate::statement::{NamedStatement, SessionStatement};
 use arrow::array::ArrayRef;
 use arrow::datatypes::DataType;
 use eddyline_expr::{assignment, pg_types};
 use eddyline_serving::CancelToken;
 use eddyline_sql::statement::ParsedStatement;
 use eddyline_types::{Error, Result, SqlState};
-use std::collections::BTreeMap;
-use std::sync::Arc;
 
 /// PREPARE name AS statement.
 pub(crate) async fn prepare(
@@ -105,40 +104,4 @@ pub(crate) fn deallocate(session: &mut Session, name: Option<&str>) -> Result<St
     Ok(StatementOutcome::done(CommandTag::Plain(
         if name.is_none() { "DEALLOCATE ALL" } else { "DEALLOCATE" }.into(),
     )))
-}
-
-/// Statements that the protocol has prepared on its own: EXECUTE and DEALLOCATE know them too, as
-/// in Postgres.
-#[derive(Default)]
-pub(crate) struct WireStatements {
-    known: BTreeMap<String, Arc<PreparedStatement>>,
-    dropped: Vec<String>,
-}
-
-impl WireStatements {
-    /// The protocol has prepared or closed a statement.
-    pub fn set(&mut self, name: &str, prepared: Option<Arc<PreparedStatement>>) {
-        match prepared {
-            Some(prepared) => drop(self.known.insert(name.to_owned(), prepared)),
-            None => drop(self.known.remove(name)),
-        }
-    }
-
-    fn drop_one(&mut self, name: &str) -> bool {
-        let known = self.known.remove(name).is_some();
-        if known {
-            self.dropped.push(name.to_owned());
-        }
-        known
-    }
-
-    /// DEALLOCATE ALL, DISCARD ALL.
-    pub fn drop_all(&mut self) {
-        self.dropped.extend(std::mem::take(&mut self.known).into_keys());
-    }
-
-    /// What was deallocated since the last call.
-    pub fn take_dropped(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.dropped)
-    }
 }

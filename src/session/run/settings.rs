@@ -1,18 +1,15 @@
 //! SET, SHOW, RESET, EXPLAIN and DISCARD.
 
+use super::control;
 use crate::outcome::{CommandTag, Notice, StatementOutcome};
 use crate::prepared::{json_plan, text_columns};
-use crate::run::control;
 use crate::session::Session;
-use crate::variables::{self, NO_ROLE};
+use crate::variables::check_role;
 use crate::{temporary, transaction_modes};
 use arrow::array::{ArrayRef, LargeBinaryArray, RecordBatch, StringArray};
-use eddyline_protocol::Catalog;
-use eddyline_protocol::role::ROOT;
 use eddyline_serving::CancelToken;
 use eddyline_sql::statement::{DiscardTarget, TransactionModes};
 use eddyline_types::{Error, Result, SqlState, json};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Session {
@@ -41,42 +38,6 @@ impl Session {
         self.entry.set_application(&self.variables);
         applied
     }
-}
-
-/// Fails unless the user may assume a role.
-pub(crate) fn check_role(catalog: &Catalog, login: &str, role: &str) -> Result<()> {
-    if role == login || role == NO_ROLE {
-        return Ok(());
-    }
-    if role != ROOT && !catalog.roles.contains_key(role) {
-        return Err(Error::user(
-            SqlState::UNDEFINED_OBJECT,
-            format!("role \"{role}\" does not exist"),
-        ));
-    }
-    if catalog.is_superuser(login) || catalog.roles_of(login).contains(role) {
-        return Ok(());
-    }
-    Err(Error::user(
-        SqlState::INSUFFICIENT_PRIVILEGE,
-        format!("permission denied to set role \"{role}\""),
-    ))
-}
-
-/// Validates a `set_config` call as it is evaluated, before its statement can commit.
-pub(crate) fn check(
-    catalog: &Catalog,
-    login: &str,
-    initial: &BTreeMap<String, String>,
-    name: &str,
-    value: Option<&str>,
-) -> Result<Option<String>> {
-    let value = if value.is_some() { value } else { variables::reset_value(initial, name)? };
-    let Some(value) = value else { return Ok(None) };
-    if name == "role" {
-        check_role(catalog, login, value)?;
-    }
-    variables::checked(name, value).map(Some)
 }
 
 /// SET name = value; `None`: DEFAULT.

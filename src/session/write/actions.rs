@@ -1,7 +1,7 @@
 //! Referential actions: what happens to the rows that reference a removed key.
 
+use super::pin::latest;
 use super::{bulk, isolation, locks};
-use crate::run::query;
 use crate::session::Session;
 use arrow::array::{ArrayRef, RecordBatch, UInt32Array, new_null_array};
 use arrow::compute::take;
@@ -78,7 +78,7 @@ impl ForeignKeyAction {
         cancel: &CancelToken,
     ) -> Result<Option<MatchingRows>> {
         let (reference, child) = (&self.reference, &self.reference.child);
-        let point = query::latest(session, &[child.id])?;
+        let point = latest(session, &[child.id])?;
         let mut found = cancel.race(reference.children(&point, &self.values)).await?;
         let rows = cancel.race(found.next_part(bulk::part_bytes(session))).await?;
         if self.kind == ReferentialAction::Restrict || rows.num_rows() == 0 {
@@ -90,7 +90,7 @@ impl ForeignKeyAction {
         session.transaction.keep(held);
         // No row can have come to reference the values, but their other columns and the table's
         // definition may have changed.
-        let point = query::latest(session, &[child.id])?;
+        let point = latest(session, &[child.id])?;
         let keys =
             || point.catalog().referencing(reference.parent.id).filter(|(of, _)| of.id == child.id);
         let Some((child, key)) = keys().find(|(_, key)| **key == reference.key) else {
@@ -108,7 +108,7 @@ impl ForeignKeyAction {
         cancel: &CancelToken,
     ) -> Result<DmlChanges> {
         let (reference, child) = (&self.reference, &self.reference.child);
-        let point = query::latest(session, &[child.id])?;
+        let point = latest(session, &[child.id])?;
         isolation::check_unchanged(
             session,
             child.id,

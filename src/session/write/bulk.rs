@@ -2,8 +2,8 @@
 //! temporary files (decision 0039).
 
 use super::constraints::{self, ConstraintEnforcer};
+use super::pin::latest;
 use super::{locks, statement};
-use crate::run::query;
 use crate::session::Session;
 use arrow::array::{Array, BinaryArray, RecordBatch};
 use eddyline_protocol::Relation;
@@ -34,7 +34,7 @@ pub(super) async fn spill(
     table: &Arc<Relation>,
     changes: &DmlChanges,
 ) -> Result<()> {
-    let desc = query::latest(session, &[])?.relation(table.id)?.1;
+    let desc = latest(session, &[])?.relation(table.id)?.1;
     session.transaction.spill(session.frontend.serving().store(), table, &desc, changes).await
 }
 
@@ -143,7 +143,7 @@ impl<'a> BulkWrite<'a> {
         let mut held = locks::none(session);
         let done = if insertion.on_conflict.is_none() {
             self.cancel
-                .race(conflict::resolve(&query::latest(session, &[self.table.id])?, insertion))
+                .race(conflict::resolve(&latest(session, &[self.table.id])?, insertion))
                 .await?
         } else {
             Box::pin(statement::resolve(session, &self.table, insertion, &mut held)).await?
@@ -183,7 +183,7 @@ impl<'a> BulkWrite<'a> {
         if self.checks != WriteChecks::None {
             self.constraints.observe(session, &self.table, &changes).await?;
         }
-        let point = query::latest(session, &[])?;
+        let point = latest(session, &[])?;
         if kind == DmlKind::Update
             && !removed_keys(&point.relation(self.table.id)?.1, &changes)?.is_empty()
         {
@@ -220,8 +220,7 @@ impl<'a> BulkWrite<'a> {
     }
 
     async fn write_moved(&mut self, session: &mut Session) -> Result<()> {
-        let others =
-            RelationReader::new(&query::latest(session, &[self.table.id])?, self.table.id)?;
+        let others = RelationReader::new(&latest(session, &[self.table.id])?, self.table.id)?;
         let mut sorted = self.moved.sorted().await?;
         let mut part = DmlChanges::default();
         let mut bytes = 0;

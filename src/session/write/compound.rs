@@ -1,10 +1,10 @@
 //! MERGE and data-modifying WITH queries. Tables whose rows may be updated or deleted are locked
 //! whole, so no step is ever computed twice.
 
+use super::pin::{pin, pin_newest, stale_warnings};
 use super::{commit, constraints, locks, statement};
 use crate::budget::MemoryCharge;
 use crate::outcome::{CommandTag, StatementOutcome};
-use crate::run::query;
 use crate::session::Session;
 use arrow::array::{ArrayRef, RecordBatch};
 use eddyline_expr::bound::BoundQuery;
@@ -134,7 +134,7 @@ async fn collect(
     let mut reads = statement.reads.clone();
     reads.extend(statement.modifications().map(|step| step.relation));
     locks::depend_on(session, &reads);
-    query::pin(session, &reads, cancel).await?;
+    pin(session, &reads, cancel).await?;
     let mut held = locks::none(session);
     let locked = statement.modifications().filter(|step| {
         step.kind != DmlKind::Insert
@@ -145,7 +145,7 @@ async fn collect(
         locks::rows(session, &mut held, table, None, cancel).await?;
     }
     let point = match statement.locking.as_slice() {
-        [] => query::pin_newest(session, &reads, cancel).await?,
+        [] => pin_newest(session, &reads, cancel).await?,
         clauses => {
             locks::selected_rows(session, clauses, &reads, parameters, &mut held, cancel).await?
         }
@@ -176,7 +176,7 @@ async fn collect(
         locks::removal(session, &mut held, table, &change, cancel).await?;
         all.push((statement::current(&session.view.stored(), &relation)?, change));
     }
-    let warnings = query::stale_warnings(&point, &reads);
+    let warnings = stale_warnings(&point, &reads);
     drop(point);
     session.transaction.keep(held);
     constraints::collect_checked(session, all, cancel)

@@ -5,11 +5,14 @@
 //! with the transaction's own. So a check stays true until the commit is visible.
 
 use super::actions::ForeignKeyAction;
-use super::checks::{ConstraintCheck, ConstraintCheckKind, PendingChecks, without_values};
+use super::checks::without_values;
+use super::pin::latest;
 use super::{bulk, isolation, locks};
 use crate::budget::MemoryCharge;
-use crate::run::query;
 use crate::session::Session;
+use crate::transaction::deferred::{
+    ConstraintCheck, ConstraintCheckKind, DeferredConstraints, PendingChecks,
+};
 use arrow::array::{Array, RecordBatch, UInt32Array};
 use arrow::compute::{concat_batches, take_record_batch};
 use eddyline_protocol::constraint::{Deferral, ForeignKey, ReferentialAction};
@@ -24,27 +27,6 @@ use eddyline_types::chunk::slice_bytes;
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-
-/// The checks that a transaction has yet to make.
-#[derive(Clone, Default)]
-pub struct DeferredConstraints {
-    pending: PendingChecks,
-    /// SET CONSTRAINTS: whether they are deferred, by name; `None`: all.
-    modes: BTreeMap<Option<String>, bool>,
-}
-
-impl DeferredConstraints {
-    fn defers(&self, check: &ConstraintCheck) -> bool {
-        let set = || self.modes.get(&Some(check.name.clone())).or(self.modes.get(&None)).copied();
-        check.deferral != Deferral::NotDeferrable
-            && set().unwrap_or(check.deferral == Deferral::InitiallyDeferred)
-    }
-
-    /// Forgets the checks of a table that is dropped.
-    pub fn forget(&mut self, table: ObjectId) {
-        self.pending.checks.retain(|check| !check.tables().contains(&table));
-    }
-}
 
 async fn run_deferred(
     session: &mut Session,
@@ -136,7 +118,7 @@ pub(crate) async fn collect(
     if held.is_err() || session.transaction.changes().bytes() + bytes > bulk::part_bytes(session) {
         return Box::pin(bulk::spill(session, table, changes)).await;
     }
-    let desc = query::latest(session, &[])?.relation(table.id)?.1;
+    let desc = latest(session, &[])?.relation(table.id)?.1;
     session.transaction.collect(table, &desc, changes, held?)
 }
 
@@ -150,7 +132,7 @@ pub(super) async fn check_snapshot(
     if session.transaction.snapshot.is_none() {
         return Ok(());
     }
-    let desc = query::latest(session, &[])?.relation(table.id)?.1;
+    let desc = latest(session, &[])?.relation(table.id)?.1;
     isolation::check_unchanged(session, table.id, &all_touched(table, &desc, changes)?, cancel)
         .await
 }
@@ -364,7 +346,7 @@ impl<'a> ConstraintEnforcer<'a> {
         changes: &DmlChanges,
         held: &mut eddyline_serving::LockGuard,
     ) -> Result<()> {
-        let point = query::latest(session, &[table.id])?;
+        let point = latest(session, &[table.id])?;
         // Under a table lock, the rows that inserts replace matter only if a referenced value may
         // go with them.
         let finds_replaced = self.held.is_none()

@@ -6,8 +6,8 @@
 //! serial order.
 
 use super::locks;
+use super::pin::{latest, upstream};
 use super::request::settle_asynchronous;
-use crate::run::query;
 use crate::session::Session;
 use crate::session_catalog::StoredView;
 use arrow::array::BinaryArray;
@@ -57,7 +57,7 @@ pub(crate) async fn snapshot(
         settle_asynchronous(&session.frontend, |_| true, cancel).await?;
         // One version of the store is consistent for all relations.
         let frontend = &session.frontend;
-        let point = crate::run::query::pin_installed(
+        let point = crate::write::pin::pin_installed(
             frontend,
             || frontend.serving().pin(&[], ReadFreshness::Committed),
             cancel,
@@ -139,7 +139,7 @@ pub(crate) async fn check_unchanged(
     else {
         return Ok(());
     };
-    let now = query::latest(session, &[table])?;
+    let now = latest(session, &[table])?;
     let since = (snapshot.frontier(table).unwrap_or_default().generation, snapshot.epoch(table)?);
     if since.1 == now.epoch(table)? {
         return Ok(());
@@ -205,7 +205,7 @@ pub(crate) async fn validate_reads(session: &mut Session, cancel: &CancelToken) 
             .get(id)
             .is_some_and(|r| r.kind() == RelationKind::Table && r.cdc_source().is_none())
     };
-    let tables: BTreeSet<ObjectId> = query::upstream(&catalog, &reads)
+    let tables: BTreeSet<ObjectId> = upstream(&catalog, &reads)
         .into_iter()
         .chain(written.iter().copied())
         .filter(is_table)

@@ -1,7 +1,7 @@
 //! What a session locks: rows, the values of keys, and a table's definition.
 
 use super::isolation;
-use crate::run::query;
+use super::pin::{latest, pin_newest};
 use crate::session::Session;
 use arrow::array::{Array, ArrayRef, BinaryArray, BooleanArray, RecordBatch};
 use eddyline_env::clock;
@@ -228,7 +228,7 @@ pub(crate) async fn removal(
     cancel: &CancelToken,
 ) -> Result<()> {
     if !changes.changes.is_empty()
-        && let Some(names) = of_removal(&query::latest(session, &[])?, table, changes)?
+        && let Some(names) = of_removal(&latest(session, &[])?, table, changes)?
     {
         take(session, locks, table, LockTarget::Exclusive(&names), cancel).await?;
     }
@@ -392,7 +392,7 @@ pub(crate) async fn selected_rows(
     let serving = session.frontend.serving().clone();
     let (mut own, mut skipped) = (HashSet::new(), Vec::new());
     'again: loop {
-        let mut point = query::pin_newest(session, reads, cancel).await?;
+        let mut point = pin_newest(session, reads, cancel).await?;
         skipped.iter().try_for_each(|(table, rows)| point.skip(*table, rows))?;
         for (number, clause) in clauses.iter().enumerate() {
             let (relation, kind) = (clause.relation, DmlKind::Delete);
@@ -441,7 +441,7 @@ pub(crate) async fn selected_rows(
                 cancel
                     .race(isolation::check_keys_unchanged(
                         &point,
-                        &query::latest(session, &[relation])?,
+                        &latest(session, &[relation])?,
                         relation,
                         &new,
                     ))
@@ -450,12 +450,7 @@ pub(crate) async fn selected_rows(
             }
             isolation::check_unchanged(session, relation, &new, cancel).await?;
             if !cancel
-                .race(are_unchanged(
-                    &point,
-                    &query::latest(session, &[relation])?,
-                    relation,
-                    Some(&new),
-                ))
+                .race(are_unchanged(&point, &latest(session, &[relation])?, relation, Some(&new)))
                 .await?
             {
                 isolation::refuse_concurrent_update(session)?;

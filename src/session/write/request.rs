@@ -8,17 +8,16 @@ use crate::budget::MemoryCharge;
 use crate::frontend::Frontend;
 use crate::session::Session;
 use eddyline_env::{clock, random, spawn};
+use eddyline_protocol::ErrorRecord;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::control::{DmlChanges, WriteReceipt};
 use eddyline_raft_meta::{MetaReply, MetaRequest};
 use eddyline_serving::write::spilled::SpilledChanges;
 use eddyline_serving::write::versions::WrittenRows;
 use eddyline_serving::{CancelToken, LockGuard};
-use eddyline_types::ErrorCause;
 use eddyline_types::chunk::slice_bytes;
-use eddyline_types::{Epoch, Error, ErrorKind, JobId, ObjectId, Result, SqlState};
+use eddyline_types::{Epoch, Error, ErrorCause, ErrorKind, JobId, ObjectId, Result, SqlState};
 use futures::TryStreamExt;
-use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Well within the time after which meta aborts a gate.
@@ -452,7 +451,7 @@ pub(super) async fn within_commit_timeout<T>(
 fn with_cause(session: &Session, jobs: &BTreeSet<JobId>, error: Error) -> Error {
     if error.detail().is_some() || error.kind() == ErrorKind::User {
         let tables: Vec<_> = jobs.iter().map(|job| (*job).into()).collect();
-        return crate::run::failures::of_jobs(session, &tables, error);
+        return crate::failures::of_jobs(session, &tables, error);
     }
     match jobs.iter().find_map(|job| session.frontend.last_error(*job, session.user())) {
         Some(reason) if error.kind() == ErrorKind::Cancelled => {
@@ -460,21 +459,6 @@ fn with_cause(session: &Session, jobs: &BTreeSet<JobId>, error: Error) -> Error 
         }
         Some(reason) => error.with_detail(reason),
         None => error,
-    }
-}
-
-/// The generation and epoch of each table's last asynchronous commit on this node, which may not be
-/// durable yet.
-#[derive(Default)]
-pub(crate) struct AsynchronousCommits(Mutex<BTreeMap<JobId, (u64, Epoch)>>);
-
-impl AsynchronousCommits {
-    fn add(&self, receipt: &WriteReceipt) {
-        let mut commits = self.0.lock();
-        for (job, generation) in &receipt.jobs {
-            let last = commits.entry(*job).or_default();
-            *last = (*generation, receipt.epoch).max(*last);
-        }
     }
 }
 
@@ -498,4 +482,19 @@ pub async fn settle_asynchronous(
         }
     }
     Ok(())
+}
+
+impl Session {
+    /// Adds warnings about rows that the session has written to the error records of their table.
+    /// The rows stay if that fails.
+    pub async fn record_warnings(&mut self, table: ObjectId, warnings: Vec<ErrorRecord>) {
+        if warnings.is_empty() {
+            return;
+        }
+        let request =
+            CommitRequest::unlocked(table, DmlChanges { warnings, ..DmlChanges::default() });
+        if let Err(error) = request.commit(self, &CancelToken::default()).await {
+            tracing::warn!(%table, %error, "cannot record warnings about missing fields");
+        }
+    }
 }

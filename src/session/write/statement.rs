@@ -3,10 +3,10 @@
 
 use self::ReadValidity::{Stale, Valid};
 use super::bulk::{self, BulkOutcome, BulkWrite, WriteChecks};
+use super::pin::{latest, pin, pin_newest, read_of, stale_warnings};
 use super::request::{CommitLevel, CommitRequest};
 use super::{commit, constraints, isolation, locks};
 use crate::outcome::{CommandTag, StatementOutcome};
-use crate::run::query;
 use crate::session::Session;
 use arrow::array::{ArrayRef, BinaryArray, RecordBatch};
 use eddyline_protocol::constraint::OnDuplicate;
@@ -83,7 +83,7 @@ async fn run_once(
         let (relation, desc) = point.relation(dml.relation)?;
         let mut request = request(dml, &numbers, parameters, cancel);
         if let Some(short) = &dml.short {
-            let read = short.read.as_ref().map(|lookup| query::read_of(lookup, parameters));
+            let read = short.read.as_ref().map(|lookup| read_of(lookup, parameters));
             request.short = Some((read.transpose()?, &*short.exprs));
         }
         let parts = serving.statement_rows(&point, &request, Some(bulk::part_bytes(session)));
@@ -92,7 +92,7 @@ async fn run_once(
             if locks.lock_table(session, &point, relation.id).await? == Stale {
                 continue;
             }
-            let warnings = query::stale_warnings(&point, &reads);
+            let warnings = stale_warnings(&point, &reads);
             drop(point);
             let run = run_in_parts(session, &relation, dml, &request, parts, locks.held);
             return Ok(Box::pin(run).await?.with_notices(warnings));
@@ -121,7 +121,7 @@ async fn run_once(
             }
             done
         };
-        let warnings = query::stale_warnings(&point, &reads);
+        let warnings = stale_warnings(&point, &reads);
         // It shares the transaction's changes, which would have to be copied.
         drop(point);
         let epoch = write(session, &relation, done.changes, locks.held, cancel).await?;
@@ -149,8 +149,8 @@ async fn read_point(
         return Box::pin(locked).await;
     }
     match dml.kind {
-        DmlKind::Insert => query::pin(session, reads, cancel).await,
-        DmlKind::Update | DmlKind::Delete => query::pin_newest(session, reads, cancel).await,
+        DmlKind::Insert => pin(session, reads, cancel).await,
+        DmlKind::Update | DmlKind::Delete => pin_newest(session, reads, cancel).await,
     }
 }
 
@@ -313,7 +313,7 @@ async fn is_current(
     keys: Option<&BinaryArray>,
     cancel: &CancelToken,
 ) -> Result<bool> {
-    cancel.race(are_unchanged(point, &query::latest(session, &[table])?, table, keys)).await
+    cancel.race(are_unchanged(point, &latest(session, &[table])?, table, keys)).await
 }
 
 /// Locks the written rows. A bulk insert outside a block depends on no stored rows, so it blocks
@@ -333,7 +333,7 @@ async fn lock_written(
     {
         return locks::rows(session, held, table.id, keys, cancel).await;
     }
-    let desc = query::latest(session, &[])?.relation(table.id)?.1;
+    let desc = latest(session, &[])?.relation(table.id)?.1;
     let mut rows = key_hashes(&all_touched(table, &desc, changes)?);
     rows.sort_unstable();
     locks::take(session, held, table.id, LockTarget::Load(&rows), cancel).await
@@ -400,7 +400,7 @@ pub(super) async fn resolve(
     held: &mut LockGuard,
 ) -> Result<DmlRows> {
     let (cancel, rows) = (insertion.cancel, with_row_id(table, insertion.rows)?);
-    let desc = query::latest(session, &[table.id])?.relation(table.id)?.1;
+    let desc = latest(session, &[table.id])?.relation(table.id)?.1;
     let mut locked = if table.has_primary_key() {
         eddyline_serving::write::changes::keys_of(&desc, &rows)?
     } else {
@@ -417,8 +417,7 @@ pub(super) async fn resolve(
         isolation::check_unchanged(session, table.id, &locked, cancel).await?;
     }
     loop {
-        let point =
-            query::latest(session, &[table.id])?.logged(session.transaction.read_log.clone());
+        let point = latest(session, &[table.id])?.logged(session.transaction.read_log.clone());
         let done = cancel.race(conflict::resolve(&point, insertion)).await?;
         // It may change rows with other primary keys than the new ones, or move rows to such keys.
         let (touched, known) = (
@@ -444,32 +443,30 @@ pub(crate) async fn insert(
     cancel: &CancelToken,
 ) -> Result<(u64, Option<Epoch>)> {
     if isolation::has_snapshot(session) {
-        query::pin(session, &[table.id], cancel).await?;
+        pin(session, &[table.id], cancel).await?;
     }
     let (mut held, on_duplicate) = (locks::none(session), session.on_duplicate(table));
-    let done =
-        if on_duplicate == OnDuplicate::Overwrite && (may_replace || !table.has_primary_key()) {
-            let done = from_rows(table, DmlKind::Insert, rows.clone(), None, cancel)?;
-            let keys = touched(
-                table,
-                &query::latest(session, &[table.id])?.relation(table.id)?.1,
-                &done.changes,
-            )?;
-            lock_written(session, &mut held, table, &done.changes, keys.as_ref(), cancel).await?;
-            done
-        } else {
-            let insertion = InsertRequest {
-                table: table.id,
-                rows,
-                on_conflict: None,
-                on_duplicate,
-                may_replace,
-                parameters: &[],
-                returning: None,
-                cancel,
-            };
-            resolve(session, table, insertion, &mut held).await?
+    let done = if on_duplicate == OnDuplicate::Overwrite
+        && (may_replace || !table.has_primary_key())
+    {
+        let done = from_rows(table, DmlKind::Insert, rows.clone(), None, cancel)?;
+        let keys =
+            touched(table, &latest(session, &[table.id])?.relation(table.id)?.1, &done.changes)?;
+        lock_written(session, &mut held, table, &done.changes, keys.as_ref(), cancel).await?;
+        done
+    } else {
+        let insertion = InsertRequest {
+            table: table.id,
+            rows,
+            on_conflict: None,
+            on_duplicate,
+            may_replace,
+            parameters: &[],
+            returning: None,
+            cancel,
         };
+        resolve(session, table, insertion, &mut held).await?
+    };
     Ok((done.affected, write(session, table, done.changes, held, cancel).await?))
 }
 

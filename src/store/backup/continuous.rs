@@ -1,7 +1,7 @@
 //! Continuous backups: an automatic backup at an interval, kept for a retention period.
 
 use super::{ATTEMPTS, AUTOMATIC, BackupInfo, FOLDER, is_protected, list};
-use crate::garbage::DeletionAuthority;
+use crate::deletion::DeletionAuthority;
 use crate::store::Store;
 use eddyline_env::{clock, random};
 use eddyline_protocol::StoreVersion;

@@ -5,6 +5,7 @@ mod continuous;
 
 pub use continuous::BackupSchedule;
 
+use crate::deletion::OwnershipCheck;
 use crate::store::{Store, StoreInner};
 use arrow::datatypes::{DataType, TimeUnit};
 use bytes::{BufMut, BytesMut};
@@ -12,13 +13,10 @@ use eddyline_env::clock;
 use eddyline_objects::ObjectStorage;
 use eddyline_protocol::fence::{SST_FOLDER, SstOrigin};
 use eddyline_protocol::{StoreVersion, codec};
-use eddyline_types::ErrorCause;
 use eddyline_types::time_parse::parse_timestamp;
 use eddyline_types::time_zone::Zone;
-use eddyline_types::{Error, ErrorKind, Result, SqlState};
-use futures::future::BoxFuture;
+use eddyline_types::{Error, ErrorCause, ErrorKind, Result, SqlState};
 use futures::{StreamExt, TryStreamExt};
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,9 +32,6 @@ const AUTOMATIC: &str = "auto.";
 const CONCURRENT_LOADS: usize = 8;
 /// S3 refuses requests from a clock that differs by more.
 const MAX_CLOCK_SKEW_MS: u64 = 900_000;
-
-/// Fails if another server has taken over the object store.
-pub type OwnershipCheck = Box<dyn Fn() -> BoxFuture<'static, Result<()>> + Send + Sync>;
 
 /// How often a backup starts again because garbage collection ran meanwhile.
 const ATTEMPTS: usize = 5;
@@ -70,10 +65,6 @@ impl BackupInfo {
         format!("{FOLDER}{}", self.name)
     }
 }
-
-/// The hashed names of the files that each backup needs. A collision only keeps garbage.
-#[derive(Default)]
-pub(crate) struct BackupFileCache(Mutex<BTreeMap<String, Arc<[u64]>>>);
 
 impl Backup {
     fn file_hashes(&self) -> Arc<[u64]> {

@@ -1,39 +1,29 @@
 //! Compaction.
 //!
-//! - A *task* merges adjacent sorted runs and commits as one delta. The `picker` chooses it, and
-//!   `claims` keep concurrent tasks apart.
+//! - A *task* merges adjacent sorted runs and commits as one delta. The module
+//!   `scheduler` chooses it.
 //! - A *subcompaction* is one key range of a task, cut by `split`. It is self-contained, so any
 //!   node can run it.
 //! - The *scheduler* is the node with the compactor lease. It plans tasks and gives their
 //!   subcompactions to an *executor*.
 
-pub(crate) mod claims;
 mod horizon;
-pub(crate) mod picker;
-mod records;
 mod split;
 mod subcompaction;
 
-pub(crate) use records::CompactionLog;
-pub use records::{CompactionRecord, FileSetSize};
+pub use crate::scheduler::records::{CompactionRecord, FileSetSize};
 pub use subcompaction::Subcompaction;
 
+use crate::scheduler::claims::LevelClaim;
+use crate::scheduler::picker::{CompactionPicker, CompactionTask};
 use crate::store::Store;
-use claims::{LevelClaim, LevelClaims};
 use eddyline_env::clock;
 use eddyline_protocol::version::VacuumStep;
 use eddyline_protocol::{SstInfo, StoreVersion, VersionDelta};
 use eddyline_types::Result;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
-use picker::{CompactionPicker, CompactionTask};
-use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// Between searches for deleted rows. Under heavy churn every checkpoint would otherwise cause a
-/// full merge.
-const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs subcompactions, here or on other nodes.
 pub trait CompactionExecutor: Send + Sync {
@@ -42,53 +32,6 @@ pub trait CompactionExecutor: Send + Sync {
 
     /// Waits for a slot, and returns the files that were written.
     fn execute(&self, work: Subcompaction) -> BoxFuture<'_, Result<Vec<SstInfo>>>;
-}
-
-#[derive(Default)]
-pub(crate) struct CompactionScheduler {
-    pub claims: LevelClaims,
-    last_reclaim: Option<clock::Instant>,
-    /// The request for a full compaction that is being served, and the files of level 0 that it
-    /// includes.
-    vacuum: Option<(u64, BTreeSet<String>)>,
-}
-
-impl CompactionScheduler {
-    fn pick(
-        &mut self,
-        version: &StoreVersion,
-        picker: &CompactionPicker<'_>,
-    ) -> Option<CompactionTask> {
-        if let Some(task) = picker.housekeeping() {
-            return Some(task);
-        }
-        let progress = version.vacuum;
-        let level_0 = || version.levels.iter().take(1).flatten().map(|file| &file.object);
-        self.vacuum.take_if(|(request, _)| *request <= progress.completed);
-        if progress.requested > progress.completed
-            && version.memtable.sequence().start >= progress.flush_below
-        {
-            self.vacuum.get_or_insert_with(|| (progress.requested, level_0().cloned().collect()));
-        }
-        match &self.vacuum {
-            Some((_, files)) if level_0().any(|file| files.contains(file)) => picker.level_0(1),
-            // Merges of level 0 alone cannot keep the other levels busy for ever.
-            Some((request, _)) => {
-                picker.vacuum(*request).or_else(|| picker.level_0(picker::SMALL_FAN_IN))
-            }
-            None => picker.by_size().or_else(|| self.reclaim(picker)),
-        }
-    }
-
-    fn reclaim(&mut self, picker: &CompactionPicker<'_>) -> Option<CompactionTask> {
-        if !picker.are_levels_idle()
-            || self.last_reclaim.is_some_and(|at| at.elapsed() < RECLAIM_INTERVAL)
-        {
-            return None;
-        }
-        self.last_reclaim = Some(clock::now());
-        picker.by_garbage()
-    }
 }
 
 /// A task that has claimed its levels. Drop it once its commit is installed or can no longer
@@ -173,5 +116,12 @@ impl Store {
         let progress = || self.inner.levels().version.vacuum;
         let requested = progress().requested;
         while progress().completed < requested && versions.changed().await.is_ok() {}
+    }
+}
+
+impl Store {
+    /// The newest compactions of this process, newest first.
+    pub fn compactions(&self) -> Vec<CompactionRecord> {
+        self.inner.compactions.0.lock().iter().copied().collect()
     }
 }

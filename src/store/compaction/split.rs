@@ -1,11 +1,11 @@
 //! Splits a task into subcompactions of similar size, by table and key. It needs only the version,
 //! because vnodes spread keys evenly.
 
-use super::picker::CompactionTask;
-use super::records::FileSetSize;
 use super::subcompaction::{Subcompaction, TableMerge};
+use crate::scheduler::picker::CompactionTask;
+use crate::scheduler::records::FileSetSize;
+use crate::sst::write::SstOptions;
 use crate::store::StoreInner;
-use crate::upload::SstOptions;
 use eddyline_protocol::version::SstTable;
 use eddyline_protocol::{SstInfo, StoreVersion};
 use eddyline_types::{Epoch, TableId, TableKeyCodec};

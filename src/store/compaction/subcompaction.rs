@@ -4,15 +4,15 @@
 //! compaction is behind, it is throttled to a fraction of one core.
 
 use super::CompactionExecutor;
-use super::records::{CompactionRecord, FileSetSize};
 use crate::block::SortedBlock;
 use crate::merge::MergeOptions;
-use crate::prefetch::{PrefetchPlan, RunPrefetcher};
+use crate::scheduler::records::{CompactionRecord, FileSetSize};
+use crate::source::prefetch::{PrefetchPlan, RunPrefetcher};
 use crate::source::{BlockSource, FileChain, MergeReader};
 use crate::sst::read::{CACHED_WHOLE_READ, SstFile};
-use crate::sst::write::SstBuilder;
+use crate::sst::write::{SstBuilder, SstOptions};
 use crate::store::Store;
-use crate::upload::{SstOptions, send};
+use crate::upload::send;
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 use eddyline_env::clock;

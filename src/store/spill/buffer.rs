@@ -1,8 +1,9 @@
 //! Moves the epochs of a large commit from the shared buffer to temporary files. Its checkpoint
 //! merges them into SSTs of one epoch.
 
-use super::{SpillTarget, merge, on_blocking_thread};
+use super::{SpillTarget, on_blocking_thread};
 use crate::buffer::SealedTable;
+use crate::spilled_runs::merge;
 use crate::store::Store;
 use crate::upload::memory_sources;
 use eddyline_types::{Epoch, Result, TableId};

@@ -7,130 +7,24 @@ mod buffer;
 pub(crate) mod rows;
 
 use crate::block::SortedBlock;
-use crate::levels::{FilePart, TableRun};
-use crate::merge::MergeOptions;
-use crate::source::{BlockSource, FileChain, MergeReader};
+use crate::levels::FilePart;
+use crate::source::MergeReader;
+use crate::spilled_runs::{SpilledRun, SpilledRuns, merge};
 use crate::sst::read::SstFile;
-use crate::sst::write::SstBuilder;
+use crate::sst::write::{SstBuilder, SstOptions};
 use crate::store::Store;
-use crate::upload::SstOptions;
 use arrow::datatypes::SchemaRef;
 use eddyline_env::spawn;
 use eddyline_objects::TemporaryFile;
 use eddyline_types::{Epoch, Error, Result, TableId};
-use std::ops::Bound::Unbounded;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
-/// Runs of one size class that are merged, if keys are looked up in them.
-const PROBED_FAN_IN: usize = 8;
-/// The same if they are only read in order.
-const SCANNED_FAN_IN: usize = 128;
-/// Blocks that all inputs of a merge together read ahead.
-const AHEAD_BLOCKS: usize = 256;
 /// A merge holds the index and filter of one SST for each input.
 const SST_BYTES: usize = 1 << 20;
-const MERGE_ROWS: usize = 4096;
-
-/// Sorted, disjoint SSTs of one table.
-#[derive(Clone)]
-pub(crate) struct SpilledRun {
-    pub parts: Arc<[FilePart]>,
-    /// Of its newest rows.
-    pub epoch: Epoch,
-    /// The number of spills that it holds.
-    spills: usize,
-    /// It was read since the last spill.
-    is_probed: Arc<AtomicBool>,
-}
-
-impl SpilledRun {
-    pub(crate) fn probe(&self) -> TableRun<'_> {
-        self.is_probed.store(true, Ordering::Relaxed);
-        TableRun::Files(&self.parts)
-    }
-}
-
-/// The runs of one table, oldest first.
-#[derive(Clone, Default)]
-pub(crate) struct SpilledRuns(pub Vec<SpilledRun>);
-
-impl SpilledRuns {
-    /// Rows that come in key order stay one run.
-    fn push(&mut self, run: SpilledRun) {
-        let Some(first) = run.parts.first() else { return };
-        match self.0.last_mut() {
-            Some(last)
-                if last.parts[last.parts.len() - 1].table().last_key < first.table().first_key =>
-            {
-                *last = SpilledRun {
-                    parts: [&*last.parts, &*run.parts].concat().into(),
-                    spills: last.spills + run.spills,
-                    ..run
-                };
-            }
-            _ => self.0.push(run),
-        }
-    }
-
-    /// Merges the newest runs while enough of them are of one size class.
-    async fn compact(&mut self, target: &SpillTarget) -> Result<()> {
-        let is_probed =
-            self.0.first().is_some_and(|run| run.is_probed.swap(false, Ordering::Relaxed));
-        let fan_in = if is_probed { PROBED_FAN_IN } else { SCANNED_FAN_IN };
-        let class = |run: &SpilledRun| run.spills.ilog(fan_in);
-        while let Some(newest) = self.0.last().cloned() {
-            let count = self.0.iter().rev().take_while(|run| class(run) <= class(&newest)).count();
-            if count < fan_in {
-                break;
-            }
-            let inputs = SpilledRuns(self.0.split_off(self.0.len() - count));
-            let reader = merge(inputs.sources(target.table, &target.schema), newest.epoch, true);
-            let run = target.write(&target.store.temporary_file()?, reader, newest.epoch).await?;
-            self.push(SpilledRun { spills: inputs.0.iter().map(|run| run.spills).sum(), ..run });
-        }
-        Ok(())
-    }
-
-    /// The inputs of a merge of all rows.
-    pub(crate) fn sources(&self, table: TableId, schema: &SchemaRef) -> Vec<BlockSource> {
-        let ahead = (AHEAD_BLOCKS / self.0.len().max(1)).max(2);
-        let source = |run: &SpilledRun| {
-            let chain = FileChain::new(
-                table,
-                run.parts.iter().map(|part| part.file.clone()).collect(),
-                (Unbounded, Unbounded),
-            );
-            BlockSource::Files(Box::new(FileChain {
-                schema: Some(schema.clone()),
-                ahead,
-                max_ahead: ahead,
-                ..chain
-            }))
-        };
-        self.0.iter().map(source).collect()
-    }
-}
-
-/// The newest row of each key, under one epoch.
-pub(crate) fn merge(sources: Vec<BlockSource>, epoch: Epoch, keep_tombstones: bool) -> MergeReader {
-    let options = MergeOptions {
-        visible: epoch,
-        range: (Unbounded, Unbounded),
-        keep_tombstones,
-        reverse: false,
-        keys: true,
-        batch_rows: MERGE_ROWS,
-        slice_rows: 1 << 16,
-        epoch,
-        history: None,
-    };
-    MergeReader::new(sources, options)
-}
-
 /// The table that runs are written for.
 #[derive(Clone)]
-struct SpillTarget {
+pub(crate) struct SpillTarget {
     store: Store,
     table: TableId,
     schema: SchemaRef,
@@ -225,4 +119,31 @@ async fn on_blocking_thread<T: Send + 'static>(
     spawn::computing(work)
         .await
         .unwrap_or_else(|error| Err(Error::internal(format!("a spill ended: {error}"))))
+}
+
+/// Runs of one size class that are merged, if keys are looked up in them.
+const PROBED_FAN_IN: usize = 8;
+
+/// The same if they are only read in order.
+const SCANNED_FAN_IN: usize = 128;
+
+impl SpilledRuns {
+    /// Merges the newest runs while enough of them are of one size class.
+    async fn compact(&mut self, target: &SpillTarget) -> Result<()> {
+        let is_probed =
+            self.0.first().is_some_and(|run| run.is_probed.swap(false, Ordering::Relaxed));
+        let fan_in = if is_probed { PROBED_FAN_IN } else { SCANNED_FAN_IN };
+        let class = |run: &SpilledRun| run.spills.ilog(fan_in);
+        while let Some(newest) = self.0.last().cloned() {
+            let count = self.0.iter().rev().take_while(|run| class(run) <= class(&newest)).count();
+            if count < fan_in {
+                break;
+            }
+            let inputs = SpilledRuns(self.0.split_off(self.0.len() - count));
+            let reader = merge(inputs.sources(target.table, &target.schema), newest.epoch, true);
+            let run = target.write(&target.store.temporary_file()?, reader, newest.epoch).await?;
+            self.push(SpilledRun { spills: inputs.0.iter().map(|run| run.spills).sum(), ..run });
+        }
+        Ok(())
+    }
 }

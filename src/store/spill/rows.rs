@@ -1,9 +1,10 @@
 //! A private table in temporary files.
 
-use super::{MERGE_ROWS, SpillTarget, SpilledRun, SpilledRuns, merge, on_blocking_thread};
+use super::{SpillTarget, on_blocking_thread};
 use crate::block::{self, BlockEpochs, SortedBlock};
 use crate::buffer::{TableBuffer, TableBuffers};
 use crate::snapshot::StoreSnapshot;
+use crate::spilled_runs::{MERGE_ROWS, SpilledRun, SpilledRuns, merge};
 use crate::store::Store;
 use arrow::array::{Array, AsArray, BinaryArray, BooleanArray, RecordBatch, UInt32Array};
 use arrow::compute::{concat, interleave};
@@ -167,4 +168,12 @@ fn write_sorted(target: &SpillTarget, batches: Vec<KeyedRows>) -> Result<Spilled
         })?;
     }
     writer.finish(epoch)
+}
+
+impl StoreSnapshot {
+    /// Makes scans and gets read a transaction's rows above the stored ones. The snapshot is then
+    /// for their table only.
+    pub fn set_overlay(&mut self, rows: SpilledRows) {
+        self.overlay = Some(Arc::new(rows.runs));
+    }
 }

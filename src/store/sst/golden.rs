@@ -127,7 +127,7 @@ fn ascending() -> SortedBlock {
 }
 
 fn build(version: u32) -> (Bytes, SstInfo) {
-    let sizes = crate::upload::SstOptions {
+    let sizes = crate::sst::write::SstOptions {
         block_bytes: if version == 1 { 64 } else { 4096 },
         file_bytes: 1 << 20,
         format: version,

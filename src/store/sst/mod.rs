@@ -4,10 +4,12 @@
 //! (blocks), [`mod@write`] (building a file), [`read`] (opening one). Every part has a checksum,
 //! and every read verifies it before it trusts a byte.
 
+pub(crate) mod cache;
 pub(crate) mod encode;
 pub(crate) mod format;
 pub(crate) mod packed;
 pub(crate) mod read;
+pub(crate) mod remote;
 mod wide;
 pub(crate) mod write;
 

@@ -3,15 +3,14 @@
 //! An error of kind `Corruption` names object, table and block. Nothing is trusted before its
 //! checksum was verified.
 
+use super::cache::BlockCache;
 use super::encode::{EncodedBlock, decode, decode_schema};
 use super::format::{
     FULL_KEY, SectionEntry, SectionIndex, SstExtent, TAIL, crc, decode_footer, decode_tail,
 };
+use super::remote::{PrefetchBudget, RecentReads};
 use crate::block::{SortedBlock, key_prefix};
-use crate::cache::BlockCache;
 use crate::filter::BloomFilter;
-use crate::prefetch::PrefetchBudget;
-use crate::refill::RecentReads;
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 use eddyline_env::{clock, spawn};
@@ -94,7 +93,7 @@ pub(crate) struct SstSection {
     last_prefixes: Vec<u128>,
     /// See [`crate::stripes`].
     pub stripe_starts: OnceLock<Vec<u32>>,
-    /// See [`crate::row_groups`].
+    /// See [`crate::source::row_groups`].
     pub row_group_starts: OnceLock<Vec<usize>>,
 }
 
@@ -508,7 +507,11 @@ impl SstFile {
 
     /// The cache key of a stripe: the second byte of the block with its number, where nothing
     /// starts.
-    pub(crate) fn stripe_key(&self, section: &SstSection, number: usize) -> crate::cache::CacheKey {
+    pub(crate) fn stripe_key(
+        &self,
+        section: &SstSection,
+        number: usize,
+    ) -> crate::sst::cache::CacheKey {
         (self.id, section.index.blocks[number].part.offset + 1)
     }
 
@@ -519,7 +522,7 @@ impl SstFile {
         section: &SstSection,
         first: usize,
         column: Option<usize>,
-    ) -> crate::cache::CacheKey {
+    ) -> crate::sst::cache::CacheKey {
         (
             self.id,
             section.index.blocks[first].part.offset

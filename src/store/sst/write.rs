@@ -8,7 +8,6 @@ use super::wide::WideColumnWriter;
 use super::zone_map::ZoneMapWriter;
 use crate::block::{BlockEpochs, SortedBlock};
 use crate::filter::{self, BloomFilter};
-use crate::upload::SstOptions;
 use arrow::compute::{concat, concat_batches};
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
@@ -301,4 +300,13 @@ pub(crate) fn join(blocks: &[SortedBlock]) -> Result<SortedBlock> {
         .any(|b| b.tombstones.is_some())
         .then(|| blocks.iter().flat_map(|b| (0..b.len()).map(|row| b.is_tombstone(row))).collect());
     Ok(SortedBlock { keys, epochs, tombstones, rows })
+}
+
+/// Sizes and format of what is written.
+#[derive(Clone, Copy, serde::Serialize, serde::Deserialize)]
+pub(crate) struct SstOptions {
+    pub block_bytes: usize,
+    pub file_bytes: usize,
+    /// The newest SST format that all nodes read.
+    pub format: u32,
 }

@@ -8,7 +8,8 @@ use eddyline_protocol::{
     RelationKind,
 };
 use eddyline_session::prepared::BindEnvironment;
-use eddyline_session::session::{Session, SessionStatement};
+use eddyline_session::session::Session;
+use eddyline_session::statement::SessionStatement;
 use eddyline_sql::rewire::{
     InputRewirer, RewireObstacle, StoredInput, has_same_state, is_same_plan,
 };

@@ -12,6 +12,7 @@ pub(crate) mod plan;
 mod resend;
 
 use super::DdlRun;
+use crate::capture;
 use dependents::KeptRelation;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::replacement::PendingReplacement;
@@ -216,7 +217,7 @@ impl DdlRun<'_> {
             if let Some(load) = load {
                 self.load(id, load).await?;
             } else if old.cdc_source().is_some() {
-                crate::cdc::wait_for_copy(self.session, id, self.cancel).await?;
+                capture::wait_for_copy(self.session, id, self.cancel).await?;
             }
             self.session.transaction.forget(old.id);
         }

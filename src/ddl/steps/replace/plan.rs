@@ -16,7 +16,8 @@ use eddyline_raft_meta::{preview_catalog, preview_relation};
 use eddyline_session::outcome::Notice;
 use eddyline_session::prepared::BindEnvironment;
 use eddyline_session::replacement::{ObjectAction, ObjectEffect};
-use eddyline_session::session::{Session, SessionStatement};
+use eddyline_session::session::Session;
+use eddyline_session::statement::SessionStatement;
 use eddyline_sql::rewire::{RewireObstacle, irrecoverable_state};
 use eddyline_sql::statement::{
     CreateRelation, ParsedStatement, ReplaceRelations, ReplacementDefinition,

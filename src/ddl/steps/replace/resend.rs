@@ -8,9 +8,9 @@ use eddyline_protocol::{Catalog, ColumnDef, FragmentGraph, JobStatus, OperatorKi
 use eddyline_serving::{CancelToken, QueryRun};
 use eddyline_session::prepared::BindEnvironment;
 use eddyline_session::run::copy::quoted;
-use eddyline_session::run::query;
 use eddyline_session::session::Session;
 use eddyline_session::write::commit;
+use eddyline_session::write::pin;
 use eddyline_sql::statement::{BoundStatement, SelectQuery};
 use eddyline_types::{Result, sql_types};
 use futures::TryStreamExt;
@@ -110,7 +110,7 @@ pub(super) async fn keeps_keys(
     let Some(sides) = key_digests(session, catalogs, sink) else { return Ok(false) };
 
     commit::flush(session, cancel).await?;
-    let point = query::latest(session, &[sides[0].reads.as_slice(), &sides[1].reads].concat())?;
+    let point = pin::latest(session, &[sides[0].reads.as_slice(), &sides[1].reads].concat())?;
     let mut digests = Vec::new();
     for side in &sides {
         let run = QueryRun {

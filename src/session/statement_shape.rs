@@ -1,6 +1,6 @@
 //! A statement as `pg_stat_statements` shows it: without constants and comments.
 
-use super::literals::token;
+use crate::literals::token;
 use eddyline_serving::system::StatementShape;
 use std::fmt::Write;
 use std::hash::{DefaultHasher, Hasher};

@@ -5,55 +5,40 @@
 //! session runs one statement at a time. The rows of an [`StatementOutcome`] do not borrow the
 //! session, so a portal may keep them while others run; dropping them ends the query.
 
-use crate::budget::{ClientMemoryAccount, MemoryCharge};
+pub(crate) mod caches;
+
+use crate::budget::ClientMemoryAccount;
+use crate::client::{CancelKey, ClientProtocol, DATABASE, SessionOptions};
 use crate::control::SessionControl;
-use crate::deadline::StatementDeadline;
-use crate::frontend::{ClientProtocol, DATABASE, Frontend, SessionOptions};
-use crate::outcome::{Notice, StatementOutcome};
-use crate::panic_guard::contained_future;
-use crate::plan_cache::PlanCache;
-use crate::prepared::NamedStatement;
+use crate::feeds::cursor::FeedCursor;
+use crate::frontend::Frontend;
+use crate::outcome::Notice;
+use crate::plan_validity::PlanDependencies;
+use crate::query_cursor::QueryCursor;
 use crate::registry::{SessionEntry, SessionInbox, SuspendedStatement};
-use crate::run::cursor::QueryCursor;
-use crate::run::idempotency::{self, IdempotentInsert, IdempotentRequest};
-use crate::run::lookup::KeyLookupRows;
-use crate::run::named_statements::WireStatements;
-use crate::run::subscribe::FeedCursor;
 use crate::sequences::SessionSequenceAllocator;
 use crate::session_catalog::SessionCatalog;
-use crate::transaction::SessionTransaction;
-use crate::variables::{NO_ROLE, SessionVariables};
-use crate::write::plan_validity::PlanDependencies;
-use arrow::array::{ArrayRef, RecordBatch};
+use crate::statement::{NamedStatement, PreparedStatement, SessionStatement};
+use crate::transaction::{SessionTransaction, TransactionStatus};
+use crate::variable_specs::NO_ROLE;
+use crate::variables::SessionVariables;
 use arrow::datatypes::SchemaRef;
-use eddyline_env::{clock, failpoint};
+use caches::{PlanCache, WireStatements};
+use eddyline_env::clock;
 use eddyline_protocol::frontier::Frontier;
-use eddyline_protocol::{Catalog, ConnectorSpec, Relation};
+use eddyline_protocol::{Catalog, ConnectorSpec};
 use eddyline_serving::system::SettingChanges;
 use eddyline_serving::{ClusterView, SessionSequences};
-use eddyline_sql::statement::ParsedStatement;
 use eddyline_types::client_encoding::ClientEncoding;
 use eddyline_types::text_style::{self, TextStyle};
-use eddyline_types::{Epoch, Error, ErrorKind, JobId, Result, SqlState};
-use futures::future::BoxFuture;
+use eddyline_types::{Error, ErrorKind, JobId, Result, SqlState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use crate::prepared::PreparedStatement;
-
 /// Tools connect to it to create other databases. Unless it was created, it is another name for the
 /// default one.
 const MAINTENANCE_DATABASE: &str = "postgres";
-
-/// Identifies a session in a cancel request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CancelKey {
-    /// Process id of BackendKeyData: the session's number, above 0.
-    pub process_id: i32,
-    /// Random.
-    pub secret: i32,
-}
 
 /// A timeout and its error.
 #[derive(Clone, Debug)]
@@ -62,54 +47,6 @@ pub struct TimeLimit {
     pub time: Duration,
     /// Sent to the client on expiry.
     pub error: Error,
-}
-
-/// The status in ReadyForQuery.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TransactionStatus {
-    /// `I`: outside a transaction block.
-    Idle,
-    /// `T`: inside one.
-    Open,
-    /// `E`: inside one that failed: everything but ROLLBACK and COMMIT gets 25P02.
-    Failed,
-}
-
-/// One statement of a text, parsed but not bound.
-#[derive(Clone, Debug)]
-pub struct SessionStatement {
-    parsed: Arc<ParsedStatement>,
-    /// Memory of all statements of the text.
-    _held: Option<Arc<MemoryCharge>>,
-}
-
-impl SessionStatement {
-    /// Its text, without the semicolon.
-    pub fn text(&self) -> &str {
-        &self.parsed.text
-    }
-
-    /// The cursor that FETCH, MOVE or CLOSE names.
-    pub fn cursor(&self) -> Option<&str> {
-        self.parsed.cursor()
-    }
-
-    /// Whether the dimensions of an array in `$number` make no difference, as in `x = ANY($1)`.
-    pub fn ignores_dimensions(&self, number: usize) -> bool {
-        self.parsed.ignores_dimensions(number)
-    }
-
-    pub fn parsed(&self) -> &ParsedStatement {
-        &self.parsed
-    }
-
-    pub fn of(parsed: ParsedStatement) -> Self {
-        SessionStatement { parsed: Arc::new(parsed), _held: None }
-    }
-
-    pub(crate) fn held(parsed: ParsedStatement, charge: &Arc<MemoryCharge>) -> Self {
-        SessionStatement { _held: Some(charge.clone()), ..SessionStatement::of(parsed) }
-    }
 }
 
 /// The state of one client connection or HTTP request.
@@ -134,7 +71,7 @@ pub struct Session {
     /// PREPARE name AS ...
     pub(crate) named: BTreeMap<String, NamedStatement>,
     pub(crate) plans: PlanCache,
-    pub(crate) files: crate::file_functions::FileSchemas,
+    pub(crate) files: crate::session::caches::FileSchemas,
     pub(crate) cursors: BTreeMap<String, QueryCursor>,
     /// Cursors over changes.
     pub(crate) feeds: BTreeMap<String, FeedCursor>,
@@ -314,7 +251,7 @@ impl Session {
     }
 
     /// Measures a statement of a kind.
-    fn timer(&mut self, kind: &'static str) -> StatementTimer {
+    pub(crate) fn timer(&mut self, kind: &'static str) -> StatementTimer {
         let known = self.times.iter().position(|(name, _)| *name == kind);
         let at = known.unwrap_or_else(|| {
             let histogram = metrics::histogram!("eddyline_sql_seconds", "protocol" => self.protocol(), "kind" => kind);
@@ -378,78 +315,6 @@ impl Session {
         self.wire_statements.take_dropped()
     }
 
-    /// Runs a prepared statement. `parameters`: one array of one row for each of
-    /// `prepared.parameters`, of that type (a NULL array for NULL).
-    /// An error inside a transaction block puts it into the failed state.
-    pub fn execute<'a>(
-        &'a mut self,
-        prepared: &'a PreparedStatement,
-        parameters: &'a [ArrayRef],
-    ) -> BoxFuture<'a, Result<StatementOutcome>> {
-        self.execute_text(prepared.statement.text(), prepared, parameters)
-    }
-
-    /// The same for a plan that stands in for another text.
-    pub fn execute_text<'a>(
-        &'a mut self,
-        text: &'a str,
-        prepared: &'a PreparedStatement,
-        parameters: &'a [ArrayRef],
-    ) -> BoxFuture<'a, Result<StatementOutcome>> {
-        Box::pin(async move {
-            let timer = self.timer(prepared.kind().label());
-            let time = self.transaction.statement_time();
-            let cancel = self.entry.start_at(text, time);
-            let deadline =
-                StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
-            let outcome = match cancel.check() {
-                Ok(()) => {
-                    let protocol = self.protocol();
-                    let work = async {
-                        if failpoint::hit_labelled("session.execute", prepared.kind().label()) {
-                            return Err(Error::internal("fail point"));
-                        }
-                        crate::run::run(
-                            self,
-                            prepared,
-                            &crate::time_zone::from_client(parameters, &prepared.parameters)?,
-                            &cancel,
-                        )
-                        .await
-                    };
-                    contained_future(protocol, time.scope(work)).await
-                }
-                Err(e) => Err(e),
-            };
-            if let Err(error) = &outcome {
-                self.failed(error);
-            }
-            let has_rows = outcome.as_ref().is_ok_and(|outcome| outcome.schema.is_some());
-            let streaming = has_rows.then(|| self.entry.start_streaming(deadline));
-            self.entry.finish(&self.transaction);
-            if prepared.kind().is_audited() {
-                self.frontend.audit().statement(
-                    self.entry.options(),
-                    prepared.statement.text(),
-                    outcome.as_ref().err(),
-                );
-            }
-            let notices = std::mem::take(&mut self.notices);
-            if prepared.kind().changes_settings() {
-                self.entry.set_application(&self.variables);
-            }
-            let outcome =
-                self.for_client(outcome?.with_notices(notices)).contained(self.protocol());
-            let call = self.frontend.statements().call(
-                self.user(),
-                self.database(),
-                prepared.shape(),
-                timer.start,
-            );
-            Ok(outcome.guarded_by((timer, streaming), call))
-        })
-    }
-
     /// Suspends the statement whose rows were being read. The session is idle, and neither a cancel
     /// request nor the timeout affects it.
     pub fn suspend(&self) -> SuspendedStatement {
@@ -475,150 +340,24 @@ impl Session {
         }
         is_new
     }
-
-    /// Commits the implicit transaction, or rolls it back if a statement failed.
-    pub fn end_text(&mut self) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
-            if !self.transaction.is_implicit() {
-                return Ok(());
-            }
-            let cancel = self.entry.continue_statement();
-            let _deadline =
-                StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
-            let protocol = self.protocol();
-            let ended =
-                contained_future(protocol, crate::write::commit::end_block(self, &cancel)).await;
-            self.entry.finish(&self.transaction);
-            self.entry.set_application(&self.variables);
-            ended.map(|ended| self.notices.extend(ended.notices))
-        })
-    }
-
-    /// Prepares and runs a statement without parameters: the simple query protocol, statement by
-    /// statement.
-    pub async fn run(&mut self, statement: &SessionStatement) -> Result<StatementOutcome> {
-        let prepared = self.prepare(statement, &[]).await?;
-        self.execute(&prepared, &[]).await
-    }
-
-    /// Finds rows by their whole keys: see [`crate::run::lookup`].
-    pub fn lookup<'a>(
-        &'a mut self,
-        relation: &'a Relation,
-        key: &'a [ArrayRef],
-        columns: &'a [usize],
-    ) -> BoxFuture<'a, Result<Option<KeyLookupRows>>> {
-        Box::pin(async move {
-            let cancel =
-                self.entry.start(&format!("lookup in {}", relation.name), &self.transaction);
-            let _timer = self.timer("lookup");
-            let _deadline =
-                StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
-            let result = contained_future(
-                self.protocol(),
-                crate::run::lookup::lookup(self, relation, key, columns, &cancel),
-            )
-            .await;
-            self.entry.finish(&self.transaction);
-            result
-        })
-    }
-
-    /// Inserts rows into a table as INSERT would (defaults, coercion, constraints, commit): for
-    /// REST ingestion. `columns` names the target column of each of the batch's columns. Returns
-    /// the number of rows and their epoch.
-    pub fn insert<'a>(
-        &'a mut self,
-        table: &'a str,
-        columns: &'a [String],
-        rows: RecordBatch,
-    ) -> BoxFuture<'a, Result<(u64, Epoch)>> {
-        Box::pin(async move {
-            let cancel = self.entry.start(&format!("INSERT INTO {table}"), &self.transaction);
-            let _timer = self.timer("insert");
-            let _deadline =
-                StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
-            let result = contained_future(
-                self.protocol(),
-                crate::run::copy::insert(self, table, columns, rows, &cancel),
-            )
-            .await;
-            self.entry.finish(&self.transaction);
-            result
-        })
-    }
-
-    /// Like `insert`, but idempotent: a retried request inserts nothing.
-    pub fn insert_once<'a>(
-        &'a mut self,
-        table: &'a Relation,
-        columns: &'a [String],
-        rows: RecordBatch,
-        request: IdempotentRequest<'a>,
-    ) -> BoxFuture<'a, Result<IdempotentInsert>> {
-        Box::pin(async move {
-            let cancel =
-                self.entry.start(&format!("INSERT INTO {}", table.name), &self.transaction);
-            let _timer = self.timer("insert");
-            let _deadline =
-                StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
-            let result = contained_future(
-                self.protocol(),
-                idempotency::insert(self, table, columns, rows, request, &cancel),
-            )
-            .await;
-            self.entry.finish(&self.transaction);
-            result
-        })
-    }
-
-    /// The epoch at which a relation would be read; equal epochs imply equal rows. `None` if it is
-    /// not stored.
-    pub async fn epoch_of(&mut self, relation: &Relation) -> Result<Option<Epoch>> {
-        let cancel = self.entry.start(&format!("epoch of {}", relation.name), &self.transaction);
-        let epoch = contained_future(
-            self.protocol(),
-            crate::run::lookup::epoch_of(self, relation, &cancel),
-        )
-        .await;
-        self.entry.finish(&self.transaction);
-        epoch
-    }
-
-    /// Takes rows of a COPY FROM STDIN ([`StatementOutcome::copy_in`]).
-    /// An error inside a transaction block fails the block.
-    pub fn copy_in<'a>(
-        &'a mut self,
-        copy: &'a eddyline_sql::statement::CopyIn,
-        rows: crate::CopyRows,
-    ) -> BoxFuture<'a, Result<(u64, Epoch)>> {
-        Box::pin(async move {
-            let cancel = self.entry.continue_statement();
-            let time = self.transaction.statement_time();
-            let _deadline =
-                StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
-            let result = contained_future(
-                self.protocol(),
-                time.scope(crate::run::copy::copy_in(self, copy, rows, &cancel)),
-            )
-            .await;
-            if result.is_err() {
-                self.transaction.fail();
-            }
-            self.entry.finish(&self.transaction);
-            result
-        })
-    }
 }
 
 /// Measures a statement until its last row is sent.
 pub(crate) struct StatementTimer {
-    start: clock::Instant,
+    pub(crate) start: clock::Instant,
     histogram: metrics::Histogram,
 }
 
 impl Drop for StatementTimer {
     fn drop(&mut self) {
         self.histogram.record(self.start.elapsed().as_secs_f64());
+    }
+}
+
+impl Frontend {
+    /// Opens a session. Errors: unknown database (3D000), too many sessions (53300), an invalid
+    /// setting (22023).
+    pub fn open(&self, options: SessionOptions) -> Result<Session> {
+        Session::open(self.clone(), options)
     }
 }

@@ -1,20 +1,20 @@
 //! State shared by all sessions of a node: engine handles, limits and the session registry.
 
+pub(crate) mod caches;
+
 use crate::audit::AuditLog;
 use crate::budget::ClientMemoryBudget;
-use crate::control::NotificationRelay;
+use crate::client::{CancelKey, DATABASE, SessionInfo, SessionOptions};
 use crate::ddl_executor::DdlExecutor;
-use crate::health::{FreshnessTargets, HealthCache};
-use crate::login::LoginState;
+use crate::frontend::caches::NotificationRelay;
 use crate::meta_client::MetaClient;
-use crate::plan_cache::shared::SharedPlans;
 use crate::registry::SessionRegistry;
-use crate::run::idempotency::IdempotencySweeps;
 use crate::sequences::SequenceCache;
-use crate::session::{CancelKey, Session};
 use crate::session_catalog::DatabaseCatalogs;
 use crate::variables::SessionVariables;
-use crate::write::request::AsynchronousCommits;
+use caches::{
+    AsynchronousCommits, FreshnessTargets, HealthCache, IdempotencySweeps, LoginState, SharedPlans,
+};
 use eddyline_connect::SecretVault;
 use eddyline_connect::access::AccessPolicy;
 use eddyline_login::tls::ServerTls;
@@ -22,34 +22,12 @@ use eddyline_protocol::control::{DmlSink, StatsByJob};
 use eddyline_protocol::{Catalog, Frontiers};
 use eddyline_serving::health::HealthMonitor;
 use eddyline_serving::system::watermarks::{WatermarkRow, watermark_rows};
-use eddyline_serving::system::{
-    ActivityTimes, AuditRow, SessionRow, StatementStatistics, SystemState,
-};
+use eddyline_serving::system::{AuditRow, SessionRow, StatementStatistics, SystemState};
 use eddyline_serving::{CancelReason, ClusterView, LockGuard, ServingConfig, ServingEngine};
 use eddyline_store::Store;
 use eddyline_types::{JobId, NodeId, ObjectId, Result};
 use std::sync::Arc;
 use std::time::Duration;
-
-/// The database that always exists, and that REST serves by default.
-pub const DATABASE: &str = eddyline_protocol::database::DEFAULT_DATABASE;
-
-/// How a client is connected: a label of metrics and of `eddy_catalog.sessions`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ClientProtocol {
-    Postgres,
-    Http,
-}
-
-impl ClientProtocol {
-    /// The metric label.
-    pub fn name(self) -> &'static str {
-        match self {
-            ClientProtocol::Postgres => "pg",
-            ClientProtocol::Http => "http",
-        }
-    }
-}
 
 /// Resource limits and defaults for sessions.
 #[derive(Clone, Debug)]
@@ -110,46 +88,6 @@ pub struct FrontendParts {
     pub vault: Arc<SecretVault>,
     /// The server certificate; `None` disables TLS.
     pub tls: Option<Arc<ServerTls>>,
-}
-
-/// A client's connection parameters.
-#[derive(Clone, Debug)]
-pub struct SessionOptions {
-    /// How it is connected.
-    pub protocol: ClientProtocol,
-    /// The user, already authenticated if that is required. The default is `root`.
-    pub user: String,
-    /// Database; one that does not exist gets 3D000.
-    pub database: String,
-    /// Peer address, for `eddy_catalog.sessions`.
-    pub peer: String,
-    /// Variables of the start-up message or of the request's `settings`, by lower-case name.
-    pub settings: Vec<(String, String)>,
-}
-
-/// One connected client, as `eddy_catalog.sessions` shows it.
-#[derive(Clone, Debug)]
-pub struct SessionInfo {
-    /// Number of the session: the process id of the cancel key.
-    pub id: i32,
-    /// `pg` or `http`.
-    pub protocol: &'static str,
-    /// User name.
-    pub user: String,
-    /// Database.
-    pub database: String,
-    /// Peer address.
-    pub peer: String,
-    /// Milliseconds since the Unix epoch.
-    pub started_ms: u64,
-    /// When its transaction, statement and state began.
-    pub times: ActivityTimes,
-    /// Its `application_name`.
-    pub application: String,
-    /// `idle`, `active`, `idle in transaction`, `idle in transaction (aborted)`.
-    pub state: &'static str,
-    /// The statement that runs, or the last one.
-    pub statement: String,
 }
 
 /// Shared by all sessions. Cheap to clone.
@@ -277,12 +215,6 @@ impl Frontend {
 
     pub fn node(&self) -> NodeId {
         self.inner.node
-    }
-
-    /// Opens a session. Errors: unknown database (3D000), too many sessions (53300), an invalid
-    /// setting (22023).
-    pub fn open(&self, options: SessionOptions) -> Result<Session> {
-        Session::open(self.clone(), options)
     }
 
     /// Cancels a session's running statement with 57014. Returns `false` for an unknown session or

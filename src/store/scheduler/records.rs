@@ -1,6 +1,5 @@
 //! Records of recent compactions.
 
-use crate::store::Store;
 use eddyline_protocol::SstInfo;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -39,7 +38,7 @@ pub struct CompactionRecord {
 }
 
 #[derive(Default)]
-pub(crate) struct CompactionLog(Mutex<VecDeque<CompactionRecord>>);
+pub(crate) struct CompactionLog(pub Mutex<VecDeque<CompactionRecord>>);
 
 impl CompactionLog {
     pub(crate) fn record(&self, compaction: CompactionRecord) {
@@ -50,12 +49,5 @@ impl CompactionLog {
         let mut newest = self.0.lock();
         newest.truncate(MAX_RECORDS - 1);
         newest.push_front(compaction);
-    }
-}
-
-impl Store {
-    /// The newest compactions of this process, newest first.
-    pub fn compactions(&self) -> Vec<CompactionRecord> {
-        self.inner.compactions.0.lock().iter().copied().collect()
     }
 }

@@ -5,7 +5,7 @@
 //! columns of the scan's conditions, decide which blocks are decoded further.
 
 use crate::block::{self, SortedBlock};
-use crate::prefetch::RunPrefetcher;
+use crate::source::prefetch::RunPrefetcher;
 use crate::sst::encode::EncodedBlock;
 use crate::sst::format::IS_PACKED;
 use crate::sst::packed::{self, PackedPart, WideColumns};
@@ -93,7 +93,7 @@ impl<'a> RowGroup<'a> {
         RowGroup { file, section, blocks: starts[next - 1]..starts[next] }
     }
 
-    fn cache_key(&self, column: Option<usize>) -> crate::cache::CacheKey {
+    fn cache_key(&self, column: Option<usize>) -> crate::sst::cache::CacheKey {
         self.file.row_group_key(self.section, self.blocks.start, column)
     }
 
@@ -172,7 +172,7 @@ struct RowGroupReader<'a> {
 }
 
 impl RowGroupReader<'_> {
-    fn cache(&self) -> Option<&crate::cache::BlockCache> {
+    fn cache(&self) -> Option<&crate::sst::cache::BlockCache> {
         (self.numbers.len() == self.group.blocks.len()).then_some(&self.group.file.context.cache)
     }
 

@@ -1,16 +1,19 @@
 //! Where a merge's blocks come from: the shared buffer or a chain of files; and the loop that feeds
 //! the merge.
 
+pub(crate) mod prefetch;
+pub(crate) mod row_groups;
+
 use crate::block::{self, SortedBlock};
 use crate::merge::{BlockMerger, MergeOptions, MergeStep};
-use crate::prefetch::RunPrefetcher;
-use crate::row_groups::{MIN_SCAN_BLOCKS, RowGroup, RowGroupRequest, ScanCondition};
 use crate::sst::encode::EncodedBlock;
 use crate::sst::read::{SstFile, SstSection};
 use arrow::array::RecordBatch;
 use arrow::datatypes::{FieldRef, SchemaRef};
 use eddyline_protocol::initial_default;
 use eddyline_types::{Error, Result, TableId};
+use prefetch::RunPrefetcher;
+use row_groups::{MIN_SCAN_BLOCKS, RowGroup, RowGroupRequest, ScanCondition};
 use std::collections::VecDeque;
 use std::ops::{Bound, Range};
 use std::sync::Arc;
@@ -321,4 +324,22 @@ impl MergeReader {
         }
         Ok(())
     }
+}
+
+/// Chains the disjoint blocks of one epoch (shards own vnode ranges), so that the merge has fewer
+/// inputs.
+pub(crate) fn chains(blocks: &[Arc<SortedBlock>]) -> Vec<Vec<Arc<SortedBlock>>> {
+    let mut sorted: Vec<&Arc<SortedBlock>> = blocks.iter().filter(|b| b.len() > 0).collect();
+    sorted.sort_by(|a, b| a.key(0).cmp(b.key(0)));
+    let mut chains: Vec<Vec<Arc<SortedBlock>>> = vec![];
+    for block in sorted {
+        let fits = chains
+            .iter_mut()
+            .find(|chain| chain.last().is_some_and(|last| last.key(last.len() - 1) < block.key(0)));
+        match fits {
+            Some(chain) => chain.push(block.clone()),
+            None => chains.push(vec![block.clone()]),
+        }
+    }
+    chains
 }

@@ -1,17 +1,16 @@
 //! Protocol-independent change feeds, with privilege checks and retention.
 
+pub(crate) mod cursor;
+
 use crate::frontend::Frontend;
 use crate::meta_client::MetaClient;
-use crate::session::Session;
 use arrow::datatypes::SchemaRef;
 use eddyline_env::clock;
+use eddyline_protocol::Relation;
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::database::split_schema;
-use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::subscription::FEED_RETENTION_MS;
-use eddyline_protocol::{Relation, RelationKind};
 use eddyline_raft_meta::MetaRequest;
-use eddyline_serving::feed::{FeedEvent, FeedMetaClient, FeedStart, FeedSubscriber};
+use eddyline_serving::feed::{FeedEvent, FeedMetaClient, FeedSubscriber};
 use eddyline_serving::health::HealthStatus;
 use eddyline_types::{Epoch, Error, JobId, ObjectId, Result, SqlState};
 use futures::future::BoxFuture;
@@ -23,16 +22,16 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A change feed that ends when its user loses access.
 pub struct ChangeFeed {
-    follower: FeedSubscriber,
-    frontend: Frontend,
-    user: String,
+    pub(crate) follower: FeedSubscriber,
+    pub(crate) frontend: Frontend,
+    pub(crate) user: String,
     /// The catalog version of the last privilege check.
-    checked: u64,
+    pub(crate) checked: u64,
     /// The relation that last had the name under which the feed was opened.
-    named: Box<Relation>,
+    pub(crate) named: Box<Relation>,
 }
 
-struct FeedMetaAdapter(Arc<dyn MetaClient>);
+pub(crate) struct FeedMetaAdapter(pub Arc<dyn MetaClient>);
 
 impl FeedMetaClient for FeedMetaAdapter {
     fn keep(&self, relation: ObjectId) -> BoxFuture<'_, Result<()>> {
@@ -58,56 +57,7 @@ impl FeedMetaClient for FeedMetaAdapter {
     }
 }
 
-impl Session {
-    /// Subscribes to a table, a materialized view, or the relation of a subscription.
-    pub async fn follow(&self, relation: &Relation, from: FeedStart) -> Result<ChangeFeed> {
-        // The client may resume from a position that another frontend gave it.
-        self.frontend.coordinator().catch_up().await;
-        let catalog = self.frontend.catalog();
-        // Its schema has another name in the catalog of all databases.
-        let relation = catalog.relations.get(&relation.id).map_or(relation, Arc::as_ref);
-        if !catalog.has_privilege(
-            self.user(),
-            Privilege::Usage,
-            &PrivilegeObject::Schema(relation.schema_name.clone()),
-        ) {
-            let message =
-                format!("permission denied for schema {}", split_schema(&relation.schema_name).1);
-            return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, message));
-        }
-        let of = relation.subscription().and_then(|s| catalog.relations.get(&s.of));
-        let relation = of.map_or(relation, |of| of.as_ref());
-        if relation.table.is_none() || matches!(relation.kind(), RelationKind::Index) {
-            let message =
-                format!("cannot subscribe to {} \"{}\"", relation.kind().name(), relation.name);
-            return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, message)
-                .with_hint("Subscribe to a table or a materialized view."));
-        }
-        let user = self.user().to_owned();
-        check(&self.frontend, &user, relation.id, &relation.name)?;
-        let keeper = Arc::new(FeedMetaAdapter(self.frontend.coordinator().clone()));
-        let follower = self.frontend.serving().feeds().follow(relation.id, from, keeper).await?;
-        Ok(ChangeFeed {
-            follower,
-            frontend: self.frontend.clone(),
-            user,
-            checked: catalog.version,
-            named: Box::new(relation.clone()),
-        })
-    }
-
-    /// The name under which a subscription keeps this user's cursor. A role that does not own the
-    /// subscription has cursors of its own.
-    pub(crate) fn stored_cursor_name(&self, subscription: ObjectId, name: &str) -> String {
-        if self.frontend.catalog().owns(self.user(), &PrivilegeObject::Relation(subscription)) {
-            return name.to_owned();
-        }
-        // No identifier contains the separator.
-        format!("{}\0{name}", self.user())
-    }
-}
-
-fn check(frontend: &Frontend, user: &str, relation: ObjectId, name: &str) -> Result<()> {
+pub(crate) fn check(frontend: &Frontend, user: &str, relation: ObjectId, name: &str) -> Result<()> {
     let catalog = frontend.catalog();
     if catalog
         .relations

@@ -4,9 +4,10 @@
 //! COMMIT applies both atomically for every reader and view, and locks are held until then.
 //! Materialized views show its rows only after COMMIT.
 
+pub(crate) mod deferred;
+
 use crate::budget::MemoryCharge;
-use crate::session::TransactionStatus;
-use crate::write::constraints::DeferredConstraints;
+use deferred::DeferredConstraints;
 use eddyline_env::clock::StatementTime;
 use eddyline_protocol::control::DmlChanges;
 use eddyline_protocol::{Relation, TableDesc};
@@ -293,6 +294,17 @@ impl SessionTransaction {
             .for_each(|(savepoints, _)| *savepoints = at.min(*savepoints));
         Ok(())
     }
+}
+
+/// The status in ReadyForQuery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TransactionStatus {
+    /// `I`: outside a transaction block.
+    Idle,
+    /// `T`: inside one.
+    Open,
+    /// `E`: inside one that failed: everything but ROLLBACK and COMMIT gets 25P02.
+    Failed,
 }
 
 #[cfg(test)]

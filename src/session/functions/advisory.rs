@@ -1,8 +1,9 @@
 //! Advisory locks. In a cluster they are named locks on one hidden table, so all frontends share
 //! them.
 
-use super::{PendingAction, SessionControl, void};
-use crate::run::idempotency;
+use super::void;
+use crate::control::{PendingAction, SessionControl};
+use crate::internal::internal_table;
 use crate::write::locks;
 use arrow::array::BinaryArray;
 use arrow::datatypes::DataType;
@@ -61,7 +62,7 @@ impl SessionControl {
         let home = if matches!(held, LockGuard::Local(_)) {
             ObjectId(0)
         } else {
-            idempotency::internal_table(&self.frontend, TABLE).await?.id
+            internal_table(&self.frontend, TABLE).await?.id
         };
         let names = BinaryArray::from_iter_values([&name]);
         let target = if request.is_exclusive {

@@ -4,7 +4,7 @@
 //! It only saves time: a scan reads for itself whatever was not prefetched, and so also reports
 //! errors.
 
-use crate::row_groups::{MIN_SCAN_BLOCKS, RowGroup, ScanCondition};
+use super::row_groups::{MIN_SCAN_BLOCKS, RowGroup, ScanCondition};
 use crate::sst::encode::EncodedBlock;
 use crate::sst::read::{SstFile, SstSection};
 use eddyline_env::spawn;
@@ -15,7 +15,7 @@ use futures::{FutureExt, StreamExt};
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio_util::task::AbortOnDropHandle;
 
 /// Batches in flight per run.
@@ -26,18 +26,6 @@ const MAX_BATCH_BYTES: usize = 2 << 20;
 /// start in the previous one.
 const HELD_BATCHES: usize = 2;
 const CONCURRENT_OPENS: usize = 32;
-
-/// The memory for all prefetched blocks of a store.
-pub(crate) struct PrefetchBudget {
-    total_bytes: usize,
-    free_bytes: Arc<Semaphore>,
-}
-
-impl PrefetchBudget {
-    pub(crate) fn new(total_bytes: usize) -> Self {
-        PrefetchBudget { total_bytes, free_bytes: Arc::new(Semaphore::new(total_bytes)) }
-    }
-}
 
 /// Keeps prefetching between the pages of a scan, also across snapshots. All pages must have the
 /// same table, columns and end.

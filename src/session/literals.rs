@@ -28,7 +28,7 @@ const PLAIN_CASTS: [&str; 10] = [
 
 /// Each kind marks its place in a statement's shape with another control character.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum LiteralKind {
+pub(crate) enum LiteralKind {
     Integer = 1,
     BigInteger,
     Decimal,
@@ -36,7 +36,7 @@ pub(super) enum LiteralKind {
 }
 
 #[derive(Debug)]
-pub(super) struct SqlLiteral<'t> {
+pub(crate) struct SqlLiteral<'t> {
     pub kind: LiteralKind,
     /// With its quotes.
     pub text: &'t str,
@@ -89,7 +89,7 @@ fn is_among(token: &str, words: &[&str]) -> bool {
 }
 
 /// The token or comment that a text starts with; `None`: it takes the real lexer.
-pub(super) fn token(text: &str) -> Option<&str> {
+pub(crate) fn token(text: &str) -> Option<&str> {
     let run = |is_part: fn(u8) -> bool| text.bytes().take_while(|byte| is_part(*byte)).count();
     let length = match text.as_bytes() {
         [quote @ (b'\'' | b'"'), ..] => {
@@ -136,7 +136,7 @@ fn kind_of(token: &str) -> Option<LiteralKind> {
 }
 
 /// A statement's shape, which is its text with marks for these literals.
-pub(super) fn split(sql: &str) -> Option<(String, Vec<SqlLiteral<'_>>)> {
+pub(crate) fn split(sql: &str) -> Option<(String, Vec<SqlLiteral<'_>>)> {
     if sql.bytes().any(|byte| byte == b'\\' || byte <= LiteralKind::Text as u8) {
         return None;
     }
