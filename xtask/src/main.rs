@@ -12,6 +12,7 @@ mod dist;
 mod error_words;
 mod function_length;
 mod fuzz;
+mod import_cycles;
 mod nightly;
 mod previous;
 mod quick;

@@ -2,7 +2,7 @@
 //! docs, `unsafe`, file and function sizes, dead links, and the two code walks of
 //! docs/ARCHITECTURE.md.
 
-use crate::{error_words, function_length};
+use crate::{error_words, function_length, import_cycles};
 use anyhow::{Context, Result, bail};
 use std::collections::BTreeMap;
 use std::fs;
@@ -99,6 +99,7 @@ pub fn check(root: &Path) -> Result<()> {
         metrics_have_help(&file, &described, &mut found)?;
     }
     found.extend(function_length::violation(long_functions));
+    found.extend(import_cycles::violations(root)?);
     let mut documents = files(root, &["docs"], "md")?;
     documents.extend(["README.md", "CHANGELOG.md", "CONTRIBUTING.md"].map(|name| root.join(name)));
     for document in documents {
