@@ -10,6 +10,7 @@ use eddyline_formats::quoted;
 use eddyline_protocol::cdc::{EVENT_COLUMNS, MONGODB_CDC, MYSQL_CDC, POSTGRES_CDC};
 use eddyline_protocol::{ConnectorSpec, Relation};
 use eddyline_types::{Error, Result, SqlState, sql_types};
+use futures::future::BoxFuture;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -110,12 +111,14 @@ pub(crate) async fn set_up(spec: ConnectorSpec) -> Result<()> {
 
 /// Removes the slot and the publication of a source that is dropped. Only PostgreSQL keeps anything
 /// for a reader.
-pub async fn tear_down(source: &ConnectorSpec) -> Result<()> {
-    let options = source_options(source)?;
-    if !matches!(options.product, CdcProduct::Postgres) {
-        return Ok(());
-    }
-    postgres::PostgresSource::connect(&options).await?.tear_down().await
+pub fn tear_down(source: &ConnectorSpec) -> BoxFuture<'_, Result<()>> {
+    Box::pin(async move {
+        let options = source_options(source)?;
+        if !matches!(options.product, CdcProduct::Postgres) {
+            return Ok(());
+        }
+        postgres::PostgresSource::connect(&options).await?.tear_down().await
+    })
 }
 
 fn event_columns() -> [(String, String); 6] {
@@ -163,9 +166,11 @@ pub struct UpstreamAdmin {
 }
 
 impl UpstreamAdmin {
-    pub async fn connect(source: &ConnectorSpec) -> Result<Self> {
-        let options = source_options(source)?;
-        Ok(UpstreamAdmin { connection: connect(&options).await?, options })
+    pub fn connect(source: &ConnectorSpec) -> BoxFuture<'_, Result<Self>> {
+        Box::pin(async move {
+            let options = source_options(source)?;
+            Ok(UpstreamAdmin { connection: connect(&options).await?, options })
+        })
     }
 
     async fn describe(&mut self, table: &CdcTableOptions) -> Result<UpstreamTable> {
@@ -186,113 +191,129 @@ impl UpstreamAdmin {
     }
 
     /// The columns that are published and readable.
-    pub async fn columns(&mut self, table: &ConnectorSpec) -> Result<TableColumns> {
-        if table.has_cdc_events() {
-            return Ok(TableColumns {
-                columns: event_columns().into(),
-                shown_types: Vec::new(),
-                key: vec![EVENT_COLUMNS[0].0.to_owned()],
+    pub fn columns<'a>(
+        &'a mut self,
+        table: &'a ConnectorSpec,
+    ) -> BoxFuture<'a, Result<TableColumns>> {
+        Box::pin(async move {
+            if table.has_cdc_events() {
+                return Ok(TableColumns {
+                    columns: event_columns().into(),
+                    shown_types: Vec::new(),
+                    key: vec![EVENT_COLUMNS[0].0.to_owned()],
+                });
+            }
+            let found = self.describe(&CdcTableOptions::parse(table)?).await?;
+            // Without any privilege, the first read gives the server's error.
+            let UpstreamTable { columns, key, .. } = found.project(|column| {
+                !column.is_private || found.columns.iter().all(|other| other.is_private)
             });
-        }
-        let found = self.describe(&CdcTableOptions::parse(table)?).await?;
-        // Without any privilege, the first read gives the server's error.
-        let UpstreamTable { columns, key, .. } = found.project(|column| {
-            !column.is_private || found.columns.iter().all(|other| other.is_private)
-        });
-        Ok(TableColumns {
-            shown_types: columns.iter().map(|column| column.shown_type()).collect(),
-            columns: columns.into_iter().map(|column| (column.name, column.sql_type)).collect(),
-            key,
+            Ok(TableColumns {
+                shown_types: columns.iter().map(|column| column.shown_type()).collect(),
+                columns: columns.into_iter().map(|column| (column.name, column.sql_type)).collect(),
+                key,
+            })
         })
     }
 
     /// Enables a table's replication, and returns warnings. If `is_new`, its columns and its key
     /// must match the upstream table.
-    pub async fn attach(&mut self, table: &ConnectorSpec, is_new: bool) -> Result<Vec<String>> {
-        let options = CdcTableOptions::parse(table)?;
-        let definition = self.describe(&options).await?;
-        if definition.is_schemaless {
-            if !options.has_events && (is_new || options.rewrite_of.is_some()) {
-                mongodb::documents::check_columns(table)?;
+    pub fn attach<'a>(
+        &'a mut self,
+        table: &'a ConnectorSpec,
+        is_new: bool,
+    ) -> BoxFuture<'a, Result<Vec<String>>> {
+        Box::pin(async move {
+            let options = CdcTableOptions::parse(table)?;
+            let definition = self.describe(&options).await?;
+            if definition.is_schemaless {
+                if !options.has_events && (is_new || options.rewrite_of.is_some()) {
+                    mongodb::documents::check_columns(table)?;
+                }
+                return self.connection.attach(&definition).await;
             }
-            return self.connection.attach(&definition).await;
-        }
-        let mut numbers = Vec::new();
-        let mut warnings = Vec::new();
-        for ours in table.columns.iter().filter(|_| is_new || options.rewrite_of.is_some()) {
-            let rounded =
-                definition.named(&ours.name).filter(|theirs| rounds(ours, &theirs.sql_type));
-            warnings.extend(rounded.map(|theirs| {
-                format!(
-                    "column \"{}\" rounds the source's values of type {}",
-                    ours.name, theirs.source_type
-                )
-            }));
-        }
-        if is_new && !options.has_events {
-            for ours in table
-                .columns
-                .iter()
-                .filter(|column| options.timestamp.as_ref() != Some(&column.name))
-            {
-                let Some(theirs) = definition.named(&ours.name) else {
-                    let known: Vec<&str> = definition
-                        .columns
-                        .iter()
-                        .filter(|column| !column.is_private)
-                        .map(|column| column.name.as_str())
-                        .collect();
-                    let message = format!(
-                        "the log of table {} has no column \"{}\"",
-                        definition.name, ours.name
-                    );
-                    return Err(Error::user(SqlState::UNDEFINED_COLUMN, message)
-                        .with_hint(format!("It has: {}.", known.join(", "))));
-                };
-                numbers.push(theirs.number);
+            let mut numbers = Vec::new();
+            let mut warnings = Vec::new();
+            for ours in table.columns.iter().filter(|_| is_new || options.rewrite_of.is_some()) {
+                let rounded =
+                    definition.named(&ours.name).filter(|theirs| rounds(ours, &theirs.sql_type));
+                warnings.extend(rounded.map(|theirs| {
+                    format!(
+                        "column \"{}\" rounds the source's values of type {}",
+                        ours.name, theirs.source_type
+                    )
+                }));
             }
-            check_key(table, &definition)?;
-        }
-        warnings.extend(
-            self.connection
-                .attach(
-                    &definition
-                        .project(|column| !column.is_private || numbers.contains(&column.number)),
-                )
-                .await?,
-        );
-        Ok(warnings)
+            if is_new && !options.has_events {
+                for ours in table
+                    .columns
+                    .iter()
+                    .filter(|column| options.timestamp.as_ref() != Some(&column.name))
+                {
+                    let Some(theirs) = definition.named(&ours.name) else {
+                        let known: Vec<&str> = definition
+                            .columns
+                            .iter()
+                            .filter(|column| !column.is_private)
+                            .map(|column| column.name.as_str())
+                            .collect();
+                        let message = format!(
+                            "the log of table {} has no column \"{}\"",
+                            definition.name, ours.name
+                        );
+                        return Err(Error::user(SqlState::UNDEFINED_COLUMN, message)
+                            .with_hint(format!("It has: {}.", known.join(", "))));
+                    };
+                    numbers.push(theirs.number);
+                }
+                check_key(table, &definition)?;
+            }
+            warnings.extend(
+                self.connection
+                    .attach(
+                        &definition.project(|column| {
+                            !column.is_private || numbers.contains(&column.number)
+                        }),
+                    )
+                    .await?,
+            );
+            Ok(warnings)
+        })
     }
 
     /// The statement that a stale table needs before it can be copied again, given its source's
     /// offsets.
-    pub async fn required_migration(
-        &mut self,
-        table: &Relation,
-        offsets: &Offsets,
-    ) -> Result<Option<TableMigration>> {
-        let options = CdcTableOptions::parse(&table.spec().cloned().unwrap_or_default())?;
-        let mut schema = CdcTableState::load(offsets, table)?.unwrap_or_default().schema;
-        schema.observe(self.describe(&options).await?);
-        schema.bind(table);
-        schema.settle(table, options.changes_schema.unwrap_or(self.options.changes_schema));
-        Ok(schema.rewrite(table))
+    pub fn required_migration<'a>(
+        &'a mut self,
+        table: &'a Relation,
+        offsets: &'a Offsets,
+    ) -> BoxFuture<'a, Result<Option<TableMigration>>> {
+        Box::pin(async move {
+            let options = CdcTableOptions::parse(&table.spec().cloned().unwrap_or_default())?;
+            let mut schema = CdcTableState::load(offsets, table)?.unwrap_or_default().schema;
+            schema.observe(self.describe(&options).await?);
+            schema.bind(table);
+            schema.settle(table, options.changes_schema.unwrap_or(self.options.changes_schema));
+            Ok(schema.rewrite(table))
+        })
     }
 }
 
 /// Stops replicating a dropped table, unless one of the `others` reads the same upstream table.
-pub async fn detach(
-    source: &ConnectorSpec,
-    table: &ConnectorSpec,
-    others: &[&ConnectorSpec],
-) -> Result<()> {
-    let options = source_options(source)?;
-    let name_of = |spec: &ConnectorSpec| CdcTableOptions::parse(spec)?.table(&options);
-    let name = name_of(table)?;
-    if !matches!(options.product, CdcProduct::Postgres)
-        || others.iter().any(|other| name_of(other).is_ok_and(|other| other == name))
-    {
-        return Ok(());
-    }
-    postgres::PostgresSource::connect(&options).await?.detach(&name).await
+pub fn detach<'a>(
+    source: &'a ConnectorSpec,
+    table: &'a ConnectorSpec,
+    others: &'a [&'a ConnectorSpec],
+) -> BoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        let options = source_options(source)?;
+        let name_of = |spec: &ConnectorSpec| CdcTableOptions::parse(spec)?.table(&options);
+        let name = name_of(table)?;
+        if !matches!(options.product, CdcProduct::Postgres)
+            || others.iter().any(|other| name_of(other).is_ok_and(|other| other == name))
+        {
+            return Ok(());
+        }
+        postgres::PostgresSource::connect(&options).await?.detach(&name).await
+    })
 }

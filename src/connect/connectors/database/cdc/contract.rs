@@ -185,6 +185,11 @@ impl<S> LogSender<S> {
 }
 
 impl<S> CdcTransaction<S> {
+    pub fn map_step<T>(self, map: impl FnOnce(S) -> T) -> CdcTransaction<T> {
+        let CdcTransaction { step, rows, effects, _permit } = self;
+        CdcTransaction { step: map(step), rows, effects, _permit }
+    }
+
     /// Releases its queue permits, so that the caller can hold it while reading further
     /// transactions.
     pub fn leave_queue(&mut self) {

@@ -26,7 +26,7 @@ fn is_transient(error: &Error) -> bool {
             .any(|code| error.sqlstate().0.starts_with(code))
 }
 
-impl<S> CdcTable<S> {
+impl CdcTable {
     /// Handles the current upstream definition.
     pub fn observe(&mut self, found: Result<UpstreamTable>) {
         let found = found.and_then(|new| self.check_granted(&new).map(|()| new));

@@ -1,6 +1,6 @@
 //! What the reader does when its log fails, and how it publishes the faults of its tables.
 
-use super::contract::{CdcDatabase, GAP, TableInvalidation};
+use super::contract::{GAP, TableInvalidation};
 use super::reader::{CdcReader, TICK, state_note};
 use super::table::{CdcTable, SnapshotPhase};
 use crate::{Offsets, with_hint};
@@ -20,7 +20,7 @@ pub(super) struct LogGap {
     pub reason: String,
 }
 
-impl<D: CdcDatabase> CdcReader<D> {
+impl CdcReader {
     /// Reports an error and backs off. After a gap, starts a new log if no table depends on the old
     /// one or the user requests it.
     pub(super) async fn recover(&mut self, error: Error, wait: Duration) -> Result<()> {

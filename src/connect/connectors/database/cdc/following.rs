@@ -2,9 +2,10 @@
 //! is altered.
 
 use super::admin::import_statement;
-use super::contract::{CdcDatabase, CdcTransaction, LogPosition, TableInvalidation, UpstreamTable};
+use super::connection::{CdcConnection, CdcDriver, CdcStep, connect};
+use super::contract::{CdcTransaction, TableInvalidation, UpstreamTable};
 use super::migration::TableMigration;
-use super::reader::{CdcReader, LogStep, SHORT_WAIT};
+use super::reader::{CdcReader, SHORT_WAIT};
 use super::spool::PacketLayout;
 use super::table::CdcTable;
 use crate::connectors::database::{OwnedTask, TableName};
@@ -60,12 +61,12 @@ fn agrees(definition: &UpstreamTable, layout: &PacketLayout) -> bool {
             || logged.eq(definition.columns.iter().map(|of| (&of.name, &of.type_id))))
 }
 
-impl<D: CdcDatabase> CdcReader<D> {
+impl CdcReader {
     /// A connection that is in no snapshot.
-    async fn upstream(&mut self) -> Result<&mut D> {
+    async fn upstream(&mut self) -> Result<&mut CdcConnection> {
         Ok(match &mut self.upstream {
             Some(connected) => connected,
-            none => none.insert(D::connect(&self.options).await?),
+            none => none.insert(connect(&self.options).await?),
         })
     }
 
@@ -79,7 +80,7 @@ impl<D: CdcDatabase> CdcReader<D> {
     /// any DDL on it.
     pub(super) async fn check_layouts(
         &mut self,
-        transaction: &CdcTransaction<LogStep<D>>,
+        transaction: &CdcTransaction<CdcStep>,
     ) -> Result<()> {
         let layouts = Vec::from_iter(transaction.rows.new_layouts());
         let ids = BTreeSet::from_iter(
@@ -110,7 +111,7 @@ impl<D: CdcDatabase> CdcReader<D> {
                 table.copy_again("the removal of a partition");
             }
             table.observe(found);
-            let xid = D::Position::commit_of(&transaction.step).1.parse::<u32>().unwrap_or(0);
+            let xid = transaction.step.commit().1.parse::<u32>().unwrap_or(0);
             own.iter()
                 .filter_map(|layout| layout.partition.get())
                 .for_each(|(oid, is_keyed)| table.note_partition(*oid, *is_keyed, xid));
@@ -134,7 +135,7 @@ impl<D: CdcDatabase> CdcReader<D> {
     /// it fails.
     pub(super) async fn apply_statements(
         &mut self,
-        transaction: &CdcTransaction<LogStep<D>>,
+        transaction: &CdcTransaction<CdcStep>,
     ) -> Result<()> {
         let statements = &transaction.effects.statements;
         let mut indirect = Vec::new();
@@ -187,7 +188,7 @@ impl<D: CdcDatabase> CdcReader<D> {
 
     /// Handles the descriptions that the log has reached.
     pub(super) fn take_descriptions(&mut self) {
-        let reached = self.position.as_ref().map_or(0, LogPosition::offset);
+        let reached = self.position.as_ref().map_or(0, |position| position.offset());
         for table in self.tables.values_mut() {
             table.description.take_if(|description| description.version != table.version);
             if let Some(description) =
@@ -249,7 +250,8 @@ impl<D: CdcDatabase> CdcReader<D> {
                     .iter()
                     .any(|known| known.name == table.name && known.decodes_like(table))
             };
-            self.must_reopen |= D::NEEDS_DEFINITIONS && !self.definitions().iter().all(is_decoded);
+            self.must_reopen |= CdcDriver::of(&self.options).needs_definitions
+                && !self.definitions().iter().all(is_decoded);
         }
         Ok(())
     }
@@ -262,7 +264,7 @@ impl<D: CdcDatabase> CdcReader<D> {
                 .keys()
                 .any(|id| self.tables.get(id).is_some_and(|table| table.state.follows == follows))
         };
-        let is_due = |table: &&CdcTable<_>| {
+        let is_due = |table: &&CdcTable| {
             table.migration.is_some()
                 && !table.mode.is_staged
                 && table.next_migration_at <= clock::now()

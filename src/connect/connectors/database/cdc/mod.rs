@@ -5,13 +5,14 @@
 //! boundaries. A table is snapshotted in chunks, and each chunk enters the stream at the log
 //! position of its snapshot.
 //!
-//! Reading order: `contract` (what a server provides), `options`, `reader` with `outbox` and
-//! `spool`, `table` (one table's state), `snapshot`, `monitor`, `faults`; for schema changes
-//! `upstream`, `schema`, `migration`, `evolution` and `following`; then `events`, `admin` (what DDL
-//! does at the source), `verify` with `canonical`.
+//! Reading order: `contract` (what a server provides), `connection`, `options`, `reader` with
+//! `outbox` and `spool`, `table` (one table's state), `snapshot`, `monitor`, `faults`; for schema
+//! changes `upstream`, `schema`, `migration`, `evolution` and `following`; then `events`, `admin`
+//! (what DDL does at the source), `verify` with `canonical`.
 
 mod admin;
 mod canonical;
+mod connection;
 pub(super) mod contract;
 pub(super) mod events;
 mod evolution;
@@ -37,14 +38,13 @@ pub(crate) use admin::{set_up, validate, validate_table};
 pub use migration::{RowConversion, TableMigration};
 pub use verify::{RowDifference, StoredCopy, TableComparison, verify};
 
-use super::{mongodb, mysql, postgres};
 use crate::common::{self, CommonOptions};
 use crate::{ReaderStart, SourceCheckpoints, SourceReader};
 use eddyline_protocol::fault::RelationFault;
 use eddyline_protocol::{Catalog, ConnectorSpec, Relation};
 use eddyline_types::{ObjectId, Result};
 use futures::future::BoxFuture;
-use options::{CdcProduct, CdcSourceOptions};
+use options::CdcSourceOptions;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -102,15 +102,5 @@ pub fn open(
 ) -> Result<Box<dyn SourceReader>> {
     let CommonOptions { own, limit: rate_limit, .. } = common::of_source(spec)?;
     let options = Arc::new(CdcSourceOptions::parse(&own)?);
-    match options.product {
-        CdcProduct::Postgres => {
-            reader::open::<postgres::PostgresSource>(options, context, start.offsets, rate_limit)
-        }
-        CdcProduct::MySql => {
-            reader::open::<mysql::MySqlSource>(options, context, start.offsets, rate_limit)
-        }
-        CdcProduct::MongoDb(_) => {
-            reader::open::<mongodb::MongoSource>(options, context, start.offsets, rate_limit)
-        }
-    }
+    reader::open(options, context, start.offsets, rate_limit)
 }

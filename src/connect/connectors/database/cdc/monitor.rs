@@ -1,6 +1,6 @@
 //! Polls the upstream database every second for table definitions and replication lag.
 
-use super::contract::{CdcDatabase, LogPosition};
+use super::connection::{CdcConnection, CdcPosition, connect};
 use super::options::CdcSourceOptions;
 use super::table::TableDescription;
 use crate::connectors::database::{OwnedTask, TableName};
@@ -23,9 +23,9 @@ const MAX_SAMPLES: usize = 4096;
 const UNKNOWN_END: u64 = u64::MAX;
 
 /// State shared by the reader and the monitor.
-pub(super) struct MonitorState<P> {
+pub(super) struct MonitorState {
     /// The applied position.
-    pub position: Option<P>,
+    pub position: Option<CdcPosition>,
     /// The tables to describe, each with its version and whether it includes its children.
     pub tables: Vec<(ObjectId, u64, TableName, bool)>,
     /// The results for `tables`.
@@ -36,16 +36,16 @@ pub(super) struct MonitorState<P> {
 }
 
 /// The handle of the polling task.
-pub(super) struct CdcMonitor<P> {
-    pub shared: Arc<Mutex<MonitorState<P>>>,
+pub(super) struct CdcMonitor {
+    pub shared: Arc<Mutex<MonitorState>>,
     _task: OwnedTask,
 }
 
-impl<P: LogPosition> CdcMonitor<P> {
-    pub fn start<D: CdcDatabase<Position = P>>(
+impl CdcMonitor {
+    pub fn start(
         options: Arc<CdcSourceOptions>,
         source: ObjectId,
-        position: Option<P>,
+        position: Option<CdcPosition>,
     ) -> Self {
         let shared = Arc::new(Mutex::new(MonitorState {
             position,
@@ -66,7 +66,7 @@ impl<P: LogPosition> CdcMonitor<P> {
             let mut database = None;
             loop {
                 // The reader reports outages.
-                if polling.poll::<D>(&options, &mut database).await.is_err() {
+                if polling.poll(&options, &mut database).await.is_err() {
                     database = None;
                     polling.sample(UNKNOWN_END);
                 }
@@ -78,8 +78,8 @@ impl<P: LogPosition> CdcMonitor<P> {
     }
 }
 
-struct UpstreamPoller<P> {
-    shared: Arc<Mutex<MonitorState<P>>>,
+struct UpstreamPoller {
+    shared: Arc<Mutex<MonitorState>>,
     /// Log end offsets not yet reached, with the time each was observed. An outage counts as an
     /// unknown end.
     samples: VecDeque<(u64, clock::Instant)>,
@@ -89,15 +89,15 @@ struct UpstreamPoller<P> {
     gauges: LagGauges,
 }
 
-impl<P: LogPosition> UpstreamPoller<P> {
-    async fn poll<D: CdcDatabase<Position = P>>(
+impl UpstreamPoller {
+    async fn poll(
         &mut self,
         options: &Arc<CdcSourceOptions>,
-        database: &mut Option<D>,
+        database: &mut Option<CdcConnection>,
     ) -> Result<()> {
         let database = match database {
             Some(connected) => connected,
-            none => none.insert(D::connect(options).await?),
+            none => none.insert(connect(options).await?),
         };
         let position = self.shared.lock().position.clone();
         let backlog = database.backlog(position.as_ref()).await?;
@@ -140,7 +140,7 @@ impl<P: LogPosition> UpstreamPoller<P> {
     /// upstream clock.
     fn sample(&mut self, end: u64) {
         let mut shared = self.shared.lock();
-        let reached = shared.position.as_ref().map_or(0, P::offset);
+        let reached = shared.position.as_ref().map_or(0, |position| position.offset());
         let now = clock::now();
         self.samples.push_back((
             end,

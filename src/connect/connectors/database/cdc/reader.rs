@@ -5,10 +5,8 @@
 //! reconnects and resumes from it.
 
 use super::CdcContext;
-use super::contract::{
-    CdcDatabase, CdcPacket, CdcTransaction, GAP, LogPosition, LogStart, ReplicationLog,
-    UpstreamTable,
-};
+use super::connection::{CdcConnection, CdcDriver, CdcLog, CdcPosition, CdcStep, connect};
+use super::contract::{CdcPacket, CdcTransaction, GAP, LogStart, UpstreamTable};
 use super::events::{CommitText, events};
 use super::faults::{LogGap, SnapshotCount};
 use super::following::{RunningMigration, TableImports};
@@ -44,7 +42,7 @@ const MEMORY_WAIT: Duration = Duration::from_millis(500);
 const BATCHES_AHEAD: usize = 8;
 /// The note with a [`PartialTransaction`]; empty if there is none.
 pub(super) const PARTIAL_NOTE: &str = "-partial";
-/// The note with [`LogPosition::last_commit`].
+/// The note with [`super::contract::LogPosition::last_commit`].
 const COMMIT_NOTE: &str = "-commit";
 /// The note with a [`LogGap`]; empty if there is none.
 const GAP_NOTE: &str = "-gap";
@@ -52,9 +50,6 @@ const GAP_NOTE: &str = "-gap";
 const IMPORTS_NOTE: &str = "-imports";
 /// Not empty while the slot must be replaced.
 const NEW_SLOT_NOTE: &str = "-new slot";
-
-/// A step of a database's log.
-pub(super) type LogStep<D> = <<D as CdcDatabase>::Position as LogPosition>::LogStep;
 
 /// How much of a large transaction is applied.
 #[derive(Default, Serialize, Deserialize)]
@@ -99,13 +94,15 @@ pub(super) fn stored<T: serde::de::DeserializeOwned>(
 }
 
 /// The stored position in the log.
-pub(super) fn stored_position<P: LogPosition>(offsets: &Offsets) -> Result<Option<P>> {
-    let commit = offsets.get(COMMIT_NOTE).map_or("", String::as_str);
-    // An earlier release moves the position without the note.
+pub(super) fn stored_position(
+    options: &CdcSourceOptions,
+    offsets: &Offsets,
+) -> Result<Option<CdcPosition>> {
+    let note = offsets.get(COMMIT_NOTE).map_or("", String::as_str);
     let parse = |text: &String| {
-        Ok(text
-            .parse::<P>()?
-            .with_last_commit(commit.strip_suffix(&format!(" before {text}")).unwrap_or_default()))
+        // An earlier release moves the position without the note.
+        let commit = note.strip_suffix(&format!(" before {text}")).unwrap_or_default();
+        (CdcDriver::of(options).parse_position)(text, commit)
     };
     offsets.get(LOG_SPLIT).filter(|text| !text.is_empty()).map(parse).transpose()
 }
@@ -115,23 +112,23 @@ fn json(value: &impl Serialize) -> String {
 }
 
 /// Starts a reader. A rate limit of 0 is a pause.
-pub(super) fn open<D: CdcDatabase>(
+pub(super) fn open(
     options: Arc<CdcSourceOptions>,
     context: CdcContext,
     offsets: Offsets,
     rate_limit: Option<u64>,
 ) -> Result<Box<dyn SourceReader>> {
     let (sender, batches) = mpsc::channel(BATCHES_AHEAD);
-    let position: Option<D::Position> = stored_position(&offsets)?;
+    let position = stored_position(&options, &offsets)?;
     let label = [("relation", context.source.to_string())];
     let mut imports = TableImports::default();
     imports.done = stored(&offsets, IMPORTS_NOTE)?.unwrap_or_default();
-    let capture = CdcReader::<D> {
+    let capture = CdcReader {
         gap: stored::<LogGap>(&offsets, GAP_NOTE)?
             .filter(|gap| gap.address == (options.login.host.clone(), options.login.port)),
         imports,
         replaces_slot: offsets.get(NEW_SLOT_NOTE).is_some_and(|note| !note.is_empty()),
-        monitor: CdcMonitor::start::<D>(options.clone(), context.source, position.clone()),
+        monitor: CdcMonitor::start(options.clone(), context.source, position.clone()),
         partial: stored(&offsets, PARTIAL_NOTE)?,
         changes: metrics::counter!("eddyline_cdc_changes_total", &label),
         stale_tables: metrics::gauge!("eddyline_cdc_stale_tables", &label),
@@ -157,13 +154,13 @@ pub(super) fn open<D: CdcDatabase>(
 }
 
 /// The task that streams one source's log and snapshots its tables.
-pub(super) struct CdcReader<D: CdcDatabase> {
+pub(super) struct CdcReader {
     pub options: Arc<CdcSourceOptions>,
     pub context: CdcContext,
     /// The position after the last fully applied transaction.
-    pub position: Option<D::Position>,
+    pub position: Option<CdcPosition>,
     pub partial: Option<PartialTransaction>,
-    pub tables: BTreeMap<ObjectId, CdcTable<LogStep<D>>>,
+    pub tables: BTreeMap<ObjectId, CdcTable>,
     /// Local tables by upstream table.
     pub targets: BTreeMap<TableName, Vec<ObjectId>>,
     pub outbox: CdcOutbox,
@@ -172,14 +169,14 @@ pub(super) struct CdcReader<D: CdcDatabase> {
     /// The offsets as they were last sent, and as they were last seen in a checkpoint.
     sent: Offsets,
     durable: Offsets,
-    monitor: CdcMonitor<D::Position>,
+    monitor: CdcMonitor,
     pub rate_limit: Option<u64>,
     pub gap: Option<LogGap>,
     pub replaces_slot: bool,
     tick_at: clock::Instant,
     progress_at: clock::Instant,
     /// For queries of the upstream catalog, until the next tick.
-    pub upstream: Option<D>,
+    pub upstream: Option<CdcConnection>,
     pub migrations: BTreeMap<ObjectId, RunningMigration>,
     pub imports: TableImports,
     /// A definition may have changed since [`CdcReader::follow_schemas`].
@@ -192,13 +189,13 @@ pub(super) struct CdcReader<D: CdcDatabase> {
     stale_tables: metrics::Gauge,
 }
 
-impl<D: CdcDatabase> Drop for CdcReader<D> {
+impl Drop for CdcReader {
     fn drop(&mut self) {
         self.stale_tables.set(0.0);
     }
 }
 
-impl<D: CdcDatabase> CdcReader<D> {
+impl CdcReader {
     async fn run(mut self) {
         let mut backoff = BACKOFF;
         let failure = loop {
@@ -230,7 +227,7 @@ impl<D: CdcDatabase> CdcReader<D> {
             self.read_catalog()?;
             self.flush(false).await?;
         }
-        let mut snapshots = SnapshotReader::new(D::connect(&self.options).await?);
+        let mut snapshots = SnapshotReader::new(connect(&self.options).await?);
         let mut log = self.open_log(&mut snapshots).await?;
         loop {
             if clock::now() >= self.tick_at {
@@ -253,11 +250,7 @@ impl<D: CdcDatabase> CdcReader<D> {
     }
 
     /// Applies transactions and rows of a running scan until something else is due.
-    async fn stream(
-        &mut self,
-        log: &mut ReplicationLog<D::Position>,
-        snapshots: &mut SnapshotReader<D>,
-    ) -> Result<()> {
+    async fn stream(&mut self, log: &mut CdcLog, snapshots: &mut SnapshotReader) -> Result<()> {
         let until = self.next_chunk_at(snapshots).map_or(self.tick_at, |at| at.min(self.tick_at));
         let mut catalog = self.context.catalog.clone();
         loop {
@@ -298,10 +291,7 @@ impl<D: CdcDatabase> CdcReader<D> {
         by_name.into_values().cloned().collect()
     }
 
-    async fn open_log(
-        &mut self,
-        snapshots: &mut SnapshotReader<D>,
-    ) -> Result<ReplicationLog<D::Position>> {
+    async fn open_log(&mut self, snapshots: &mut SnapshotReader) -> Result<CdcLog> {
         let start = match self.position.clone() {
             Some(position) => LogStart::At(position),
             None if self.replaces_slot => LogStart::NewSlot,
@@ -367,7 +357,7 @@ impl<D: CdcDatabase> CdcReader<D> {
     }
 
     /// Acknowledges the durable position and applies the monitor's results.
-    async fn tick(&mut self, log: &ReplicationLog<D::Position>) -> Result<()> {
+    async fn tick(&mut self, log: &CdcLog) -> Result<()> {
         self.tick_at = clock::now() + TICK;
         self.upstream = None;
         if !self.is_sent_in(&self.durable) {
@@ -379,8 +369,8 @@ impl<D: CdcDatabase> CdcReader<D> {
             }
         }
         // The position before a gap belongs to another history.
-        log.acknowledged.send_replace(
-            stored_position(&self.durable)?
+        log.acknowledge(
+            stored_position(&self.options, &self.durable)?
                 .filter(|durable| self.position.as_ref().is_some_and(|at| at.includes(durable))),
         );
         let shared = self.monitor.shared.clone();
@@ -428,7 +418,7 @@ impl<D: CdcDatabase> CdcReader<D> {
     }
 
     /// Whether a transaction is applied over several epochs.
-    pub fn is_large(&self, transaction: &CdcTransaction<LogStep<D>>) -> bool {
+    pub fn is_large(&self, transaction: &CdcTransaction<CdcStep>) -> bool {
         let limit = self.context.transaction_bytes;
         let is_followed = |name: &TableName| {
             self.targets
@@ -443,7 +433,7 @@ impl<D: CdcDatabase> CdcReader<D> {
     }
 
     /// Applies the next transaction of the log.
-    pub async fn apply(&mut self, transaction: CdcTransaction<LogStep<D>>) -> Result<()> {
+    pub async fn apply(&mut self, transaction: CdcTransaction<CdcStep>) -> Result<()> {
         if transaction.rows.new_layouts().next().is_some() {
             Box::pin(self.check_layouts(&transaction)).await?;
         }
@@ -470,7 +460,7 @@ impl<D: CdcDatabase> CdcReader<D> {
     }
 
     /// Sends a transaction's packets and advances the position past it. No barrier may follow yet.
-    pub async fn forward(&mut self, transaction: CdcTransaction<LogStep<D>>) -> Result<()> {
+    pub async fn forward(&mut self, transaction: CdcTransaction<CdcStep>) -> Result<()> {
         self.note(&transaction);
         for packet in transaction.rows.into_packets() {
             self.forward_packet(packet?, &transaction.step).await?;
@@ -480,7 +470,7 @@ impl<D: CdcDatabase> CdcReader<D> {
     }
 
     /// Updates the tables' snapshot state for a transaction.
-    fn note(&mut self, transaction: &CdcTransaction<LogStep<D>>) {
+    fn note(&mut self, transaction: &CdcTransaction<CdcStep>) {
         for (name, invalidation) in &transaction.effects.invalidated {
             self.tables
                 .values_mut()
@@ -500,13 +490,13 @@ impl<D: CdcDatabase> CdcReader<D> {
     async fn forward_packet(
         &mut self,
         TablePacket { layout, packet, truncates }: TablePacket,
-        step: &LogStep<D>,
+        step: &CdcStep,
     ) -> Result<()> {
         for id in self.targets.get(&layout.table).into_iter().flatten() {
             let Some(table) = self.tables.get_mut(id).filter(|table| table.state.follows) else {
                 continue;
             };
-            let commit = || CommitText::new(D::Position::commit_of(step));
+            let commit = || CommitText::new(step.commit());
             let state = &mut table.state;
             match &state.schema.definition {
                 Some(definition) if table.options.has_events => {
@@ -565,7 +555,7 @@ impl<D: CdcDatabase> CdcReader<D> {
 
     /// Lets barriers pass between the packets, so that operators can write their state and evict
     /// it. Readers wait until the end is durable.
-    async fn apply_large(&mut self, transaction: CdcTransaction<LogStep<D>>) -> Result<()> {
+    async fn apply_large(&mut self, transaction: CdcTransaction<CdcStep>) -> Result<()> {
         self.flush(false).await?;
         self.context.host.set_incomplete(true).await?;
         self.note(&transaction);

@@ -9,12 +9,10 @@
 //! A table without a key is read in one snapshot. Its changes add and remove occurrences of rows,
 //! which commutes with the rest of the scan.
 
-use super::contract::{
-    CdcDatabase, CdcPacket, CdcTransaction, LogPosition, ReplicationLog, SnapshotPosition,
-    SnapshotRows, SnapshotVisibility, UpstreamTable,
-};
+use super::connection::{AnySnapshot, CdcConnection, CdcLog, CdcStep, connect};
+use super::contract::{CdcPacket, CdcTransaction, SnapshotRows, SnapshotVisibility, UpstreamTable};
 use super::options::CdcSourceOptions;
-use super::reader::{CdcReader, LogStep};
+use super::reader::CdcReader;
 use super::spool::{PacketLayout, PacketSpool};
 use super::table::{CdcTable, SnapshotPhase, TableDescription};
 use crate::connectors::database::OwnedTask;
@@ -36,8 +34,8 @@ const SHORT_WAIT: Duration = Duration::from_millis(10);
 const LONG_WAIT: Duration = Duration::from_secs(2);
 
 /// The connection that snapshots are read over.
-pub(super) struct SnapshotReader<D> {
-    database: Option<D>,
+pub(super) struct SnapshotReader {
+    database: Option<CdcConnection>,
     scan: Option<KeylessScan>,
 }
 
@@ -61,15 +59,18 @@ struct SnapshotChunk {
     rereads: usize,
 }
 
-impl<D: CdcDatabase> SnapshotReader<D> {
-    pub fn new(database: D) -> Self {
+impl SnapshotReader {
+    pub fn new(database: CdcConnection) -> Self {
         SnapshotReader { database: Some(database), scan: None }
     }
 
-    pub async fn database(&mut self, options: &Arc<CdcSourceOptions>) -> Result<&mut D> {
+    pub async fn database(
+        &mut self,
+        options: &Arc<CdcSourceOptions>,
+    ) -> Result<&mut CdcConnection> {
         Ok(match &mut self.database {
             Some(connected) => connected,
-            none => none.insert(D::connect(options).await?),
+            none => none.insert(connect(options).await?),
         })
     }
 
@@ -87,8 +88,8 @@ impl<D: CdcDatabase> SnapshotReader<D> {
 }
 
 /// Reads rows of the connection's snapshot, and gives each packet to `take`.
-pub(super) async fn read<D: CdcDatabase>(
-    database: &mut D,
+pub(super) async fn read(
+    database: &mut CdcConnection,
     table: &UpstreamTable,
     rows: SnapshotRows<'_>,
     mut take: impl FnMut(CdcPacket) -> Result<()>,
@@ -103,9 +104,9 @@ pub(super) async fn read<D: CdcDatabase>(
     tokio::try_join!(database.read(table, rows, sender), taking).map(|(last_key, ())| last_key)
 }
 
-impl<S: Clone> CdcTable<S> {
+impl CdcTable {
     /// Records a commit that must be visible in the next snapshot.
-    pub(super) fn note_applied(&mut self, step: &S) {
+    pub(super) fn note_applied(&mut self, step: &CdcStep) {
         if self.applied.len() == MAX_HELD {
             // Waiting for the table's writers gives the same guarantee.
             (self.applied, self.writers) = (Vec::new(), None);
@@ -130,9 +131,9 @@ impl<S: Clone> CdcTable<S> {
     }
 }
 
-impl<D: CdcDatabase> CdcReader<D> {
+impl CdcReader {
     /// Picks tables round-robin. Tables without a key are scanned one at a time.
-    fn next_table(&self, snapshots: &SnapshotReader<D>) -> Option<&CdcTable<LogStep<D>>> {
+    fn next_table(&self, snapshots: &SnapshotReader) -> Option<&CdcTable> {
         let waiting = self.tables.values().filter(|table| {
             table.is_copying()
                 && !table.is_waiting()
@@ -142,14 +143,14 @@ impl<D: CdcDatabase> CdcReader<D> {
     }
 
     /// When the next chunk is due.
-    pub(super) fn next_chunk_at(&self, snapshots: &SnapshotReader<D>) -> Option<clock::Instant> {
+    pub(super) fn next_chunk_at(&self, snapshots: &SnapshotReader) -> Option<clock::Instant> {
         self.next_table(snapshots).map(|table| table.next_chunk_at)
     }
 
     /// The table whose next chunk can be read now.
     pub(super) async fn prepare_copy(
         &mut self,
-        snapshots: &mut SnapshotReader<D>,
+        snapshots: &mut SnapshotReader,
     ) -> Result<Option<ObjectId>> {
         snapshots.scan.take_if(|scan| self.scanned_table(scan).is_none());
         let due = self
@@ -218,8 +219,8 @@ impl<D: CdcDatabase> CdcReader<D> {
     pub(super) async fn copy_chunk(
         &mut self,
         id: ObjectId,
-        snapshots: &mut SnapshotReader<D>,
-        log: &mut ReplicationLog<D::Position>,
+        snapshots: &mut SnapshotReader,
+        log: &mut CdcLog,
     ) -> Result<()> {
         let began = async { snapshots.database(&self.options).await?.begin().await };
         let cut = match began.await {
@@ -227,7 +228,7 @@ impl<D: CdcDatabase> CdcReader<D> {
             Err(error) => return self.abort_chunk(id, snapshots, Vec::new(), Some(error)).await,
         };
         let mut held = Vec::new();
-        if !self.align(id, &cut, log, &mut held).await? {
+        if !self.align(id, &*cut, log, &mut held).await? {
             return self.abort_chunk(id, snapshots, held, None).await;
         }
         let chunk = match self.read_chunk(id, snapshots).await {
@@ -254,8 +255,8 @@ impl<D: CdcDatabase> CdcReader<D> {
     async fn abort_chunk(
         &mut self,
         id: ObjectId,
-        snapshots: &mut SnapshotReader<D>,
-        held: Vec<(SnapshotVisibility, CdcTransaction<LogStep<D>>)>,
+        snapshots: &mut SnapshotReader,
+        held: Vec<(SnapshotVisibility, CdcTransaction<CdcStep>)>,
         error: Option<Error>,
     ) -> Result<()> {
         if let Some(table) = self.tables.get_mut(&id) {
@@ -276,9 +277,9 @@ impl<D: CdcDatabase> CdcReader<D> {
     async fn align(
         &mut self,
         id: ObjectId,
-        cut: &D::SnapshotPosition,
-        log: &mut ReplicationLog<D::Position>,
-        held: &mut Vec<(SnapshotVisibility, CdcTransaction<LogStep<D>>)>,
+        cut: &dyn AnySnapshot,
+        log: &mut CdcLog,
+        held: &mut Vec<(SnapshotVisibility, CdcTransaction<CdcStep>)>,
     ) -> Result<bool> {
         let (Some(table), Some(mut ahead)) = (self.tables.get_mut(&id), self.position.clone())
         else {
@@ -338,7 +339,7 @@ impl<D: CdcDatabase> CdcReader<D> {
     async fn read_chunk(
         &mut self,
         id: ObjectId,
-        snapshots: &mut SnapshotReader<D>,
+        snapshots: &mut SnapshotReader,
     ) -> Result<Option<SnapshotChunk>> {
         let (table, database) = (&self.tables[&id], snapshots.database(&self.options).await?);
         let definition = &table.snapshot_definition()?;
@@ -386,7 +387,7 @@ impl<D: CdcDatabase> CdcReader<D> {
         &mut self,
         id: ObjectId,
         chunk: Option<SnapshotChunk>,
-        snapshots: &mut SnapshotReader<D>,
+        snapshots: &mut SnapshotReader,
     ) -> Result<()> {
         let table = self
             .tables
@@ -442,7 +443,7 @@ impl<D: CdcDatabase> CdcReader<D> {
     }
 
     /// The table of a scan, unless that is outdated.
-    fn scanned_table(&mut self, scan: &KeylessScan) -> Option<&mut CdcTable<LogStep<D>>> {
+    fn scanned_table(&mut self, scan: &KeylessScan) -> Option<&mut CdcTable> {
         let table = self.tables.get_mut(&scan.table)?;
         (matches!(table.state.phase, SnapshotPhase::Copying(_))
             && table.state.generation == scan.generation)
@@ -453,7 +454,7 @@ impl<D: CdcDatabase> CdcReader<D> {
     pub(super) async fn take_scanned(
         &mut self,
         packet: Result<Option<CdcPacket>>,
-        snapshots: &mut SnapshotReader<D>,
+        snapshots: &mut SnapshotReader,
     ) -> Result<bool> {
         let scan = snapshots.scan.take();
         let Some(table) = scan.as_ref().and_then(|scan| self.scanned_table(scan)) else {

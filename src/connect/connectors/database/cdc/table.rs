@@ -1,5 +1,6 @@
 //! The state of one CDC table: snapshot progress, and the events that restart a snapshot.
 
+use super::connection::CdcStep;
 use super::contract::{TableInvalidation, UpstreamKey, UpstreamTable};
 use super::migration::{TableMigration, rounds};
 use super::options::{CdcSourceOptions, CdcTableOptions};
@@ -69,8 +70,8 @@ pub(super) struct CdcTableState {
     pub note: Option<String>,
 }
 
-/// A table's persistent and in-memory state. `S` is the log's step type.
-pub(super) struct CdcTable<S> {
+/// A table's persistent and in-memory state.
+pub(super) struct CdcTable {
     pub relation: Arc<Relation>,
     pub options: CdcTableOptions,
     pub name: TableName,
@@ -83,7 +84,7 @@ pub(super) struct CdcTable<S> {
     /// The transactions that a snapshot waits for; `None`: the source was not asked yet.
     pub writers: Option<Vec<String>>,
     /// Commits applied since the last chunk. They must be visible in the next snapshot.
-    pub applied: Vec<S>,
+    pub applied: Vec<CdcStep>,
     pub next_chunk_at: clock::Instant,
     pub chunk_rows: usize,
     /// Why the snapshot is stalled.
@@ -159,7 +160,7 @@ impl CdcTableState {
     }
 }
 
-impl<S> CdcTable<S> {
+impl CdcTable {
     /// A table as it was stored, or a new one. [`CdcTable::take_relation`] must follow.
     pub fn new(
         relation: &Arc<Relation>,

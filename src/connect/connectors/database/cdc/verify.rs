@@ -11,17 +11,14 @@
 
 use super::admin::source_options;
 use super::canonical::Notation;
-use super::contract::{
-    CdcDatabase, CdcPacket, LogPosition, LogStart, OpenLog, SnapshotRows, TransactionEffects,
-    UpstreamTable,
-};
-use super::options::{CdcProduct, CdcSourceOptions, CdcTableOptions};
+use super::connection::{CdcConnection, CdcPosition, OpenCdcLog, connect};
+use super::contract::{CdcPacket, LogStart, SnapshotRows, TransactionEffects, UpstreamTable};
+use super::options::{CdcSourceOptions, CdcTableOptions};
 use super::reader::{PARTIAL_NOTE, stored_position};
 use super::schema::{RowImpact, TrackedSchema, captured_columns};
 use super::snapshot::read;
 use super::table::{CdcTableState, SnapshotPhase};
 use crate::Offsets;
-use crate::connectors::database::{mongodb, mysql, postgres};
 use arrow::array::{Array, RecordBatch};
 use eddyline_env::clock;
 use eddyline_formats::changes::{CdcValue, for_each_record, next_value, push_value, record};
@@ -79,28 +76,22 @@ pub struct TableComparison {
 
 /// Compares a table with its upstream table. `is_running` says whether the source is streaming.
 /// Fails with 40001 if the table is about to be snapshotted again.
-pub async fn verify(
-    source: &ConnectorSpec,
-    table: &Relation,
-    copy: &mut dyn StoredCopy,
+pub fn verify<'a>(
+    source: &'a ConnectorSpec,
+    table: &'a Relation,
+    copy: &'a mut dyn StoredCopy,
     is_running: bool,
-) -> Result<TableComparison> {
-    if table.append_only {
-        return Err(Error::user(
-            SqlState::WRONG_OBJECT_TYPE,
-            "a table of change events has no counterpart to be verified against",
-        ));
-    }
-    let options = source_options(source)?;
-    match options.product {
-        CdcProduct::Postgres => {
-            compare::<postgres::PostgresSource>(&options, table, copy, is_running).await
+) -> BoxFuture<'a, Result<TableComparison>> {
+    Box::pin(async move {
+        if table.append_only {
+            return Err(Error::user(
+                SqlState::WRONG_OBJECT_TYPE,
+                "a table of change events has no counterpart to be verified against",
+            ));
         }
-        CdcProduct::MySql => compare::<mysql::MySqlSource>(&options, table, copy, is_running).await,
-        CdcProduct::MongoDb(_) => {
-            compare::<mongodb::MongoSource>(&options, table, copy, is_running).await
-        }
-    }
+        let options = source_options(source)?;
+        compare(&options, table, copy, is_running).await
+    })
 }
 
 /// The normalized text of the compared columns; `None` is NULL.
@@ -246,8 +237,9 @@ struct RowTally {
 type RowVisitor<'a> = dyn FnMut(Vec<u8>, RowTally, &[CdcValue<'_>]) + Send + 'a;
 
 /// Reads both sides of one table.
-struct TableVerifier<'a, D> {
-    database: D,
+struct TableVerifier<'a> {
+    options: &'a CdcSourceOptions,
+    database: CdcConnection,
     definition: UpstreamTable,
     table: &'a Relation,
     encoder: &'a RowDigester,
@@ -255,22 +247,34 @@ struct TableVerifier<'a, D> {
     copy: &'a mut dyn StoredCopy,
 }
 
-async fn compare<D: CdcDatabase>(
+/// The definition that the source is read with, and the digests of the columns that both sides have.
+fn compared_columns(
+    upstream: UpstreamTable,
+    table: &Relation,
+    offsets: &Offsets,
+) -> Result<(UpstreamTable, RowDigester)> {
+    let mut schema = CdcTableState::load(offsets, table)?.unwrap_or_default().schema;
+    schema.observe(upstream.clone());
+    schema.bind(table);
+    let definition =
+        schema.definition.clone().filter(|paths| paths.is_schemaless).unwrap_or(upstream);
+    let encoder = RowDigester::new(table, &schema, &definition.key);
+    Ok((definition, encoder))
+}
+
+async fn compare(
     options: &Arc<CdcSourceOptions>,
     table: &Relation,
     copy: &mut dyn StoredCopy,
     is_running: bool,
 ) -> Result<TableComparison> {
-    let mut database = D::connect(options).await?;
+    let mut database = connect(options).await?;
     let own = CdcTableOptions::parse(&table.spec().cloned().unwrap_or_default())?;
     let definition = database.describe(&own.table(options)?, false, own.inherits).await??;
-    let mut schema = CdcTableState::load(&copy.pin().await?, table)?.unwrap_or_default().schema;
-    schema.observe(definition.clone());
-    schema.bind(table);
-    let definition =
-        schema.definition.clone().filter(|paths| paths.is_schemaless).unwrap_or(definition);
-    let encoder = &RowDigester::new(table, &schema, &definition.key);
+    let (definition, encoder) = compared_columns(definition, table, &copy.pin().await?)?;
+    let encoder = &encoder;
     let mut sides = TableVerifier {
+        options,
         database,
         definition,
         table,
@@ -343,24 +347,24 @@ fn try_again(reason: &str) -> Error {
     .with_hint("See eddy_catalog.cdc_tables and eddy_catalog.cdc_sources, and try again.")
 }
 
-impl<D: CdcDatabase> TableVerifier<'_, D> {
+impl TableVerifier<'_> {
     /// Takes the snapshot, pins a later checkpoint of the copy, and collects the changes between
     /// them. Returns the copy's position.
-    async fn align(&mut self, options: &CdcTableOptions) -> Result<D::Position> {
+    async fn align(&mut self, options: &CdcTableOptions) -> Result<CdcPosition> {
         'attempts: for _ in 0..ATTEMPTS {
             let opening = self.database.open_log(
                 LogStart::WithSnapshot,
                 vec![self.definition.clone()],
                 std::env::temp_dir(),
             );
-            let OpenLog { mut log, mut position, uncertain_until } = opening.await?;
+            let OpenCdcLog { mut log, mut position, uncertain_until } = opening.await?;
             self.overlay = ChangeOverlay::default();
             let now =
                 self.database.describe(&self.definition.name, false, options.inherits).await??;
             if now.columns != self.definition.columns && !now.is_schemaless {
                 return Err(changing());
             }
-            let mut goal: Option<D::Position> = None;
+            let mut goal: Option<CdcPosition> = None;
             loop {
                 if goal.is_none() && position.offset() >= uncertain_until {
                     goal = Some(self.pin_behind(&position).await?);
@@ -400,13 +404,13 @@ impl<D: CdcDatabase> TableVerifier<'_, D> {
         Err(try_again("it has no key and is written continuously"))
     }
 
-    async fn pin_behind(&mut self, snapshot: &D::Position) -> Result<D::Position> {
+    async fn pin_behind(&mut self, snapshot: &CdcPosition) -> Result<CdcPosition> {
         let (mut last, mut deadline) = (Offsets::new(), clock::now() + STALL_TIMEOUT);
         loop {
             let offsets = self.copy.pin().await?;
             let is_whole = offsets.get(PARTIAL_NOTE).is_none_or(String::is_empty);
             let mut state = CdcTableState::load(&offsets, self.table)?.unwrap_or_default();
-            if let Some(position) = stored_position::<D::Position>(&offsets)?
+            if let Some(position) = stored_position(self.options, &offsets)?
                 .filter(|at| is_whole && at.includes(snapshot))
             {
                 let is_known = state
