@@ -30,8 +30,10 @@ const MAX_RESULT_BYTES: usize = 1 << 30;
 
 /// Loads a function, which reports its syntax errors. A server must have it with the declared
 /// types.
-pub async fn check(routine: &Arc<Routine>) -> Result<()> {
-    RuntimeLease::fresh(routine, &Arc::default()).await.map(RuntimeLease::release)
+pub fn check(routine: &Arc<Routine>) -> BoxFuture<'_, Result<()>> {
+    Box::pin(async {
+        RuntimeLease::fresh(routine, &Arc::default()).await.map(RuntimeLease::release)
+    })
 }
 
 /// Calls a function for each row. `Err` is no row's fault, unless the policy is to fail with the

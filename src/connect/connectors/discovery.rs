@@ -11,6 +11,7 @@ use eddyline_formats::decoder::MessageEncoding;
 use eddyline_formats::infer::{InferredSchema, SchemaSampler};
 use eddyline_protocol::{ColumnDef, ConnectorSpec};
 use eddyline_types::{Error, Result, SqlState};
+use futures::future::BoxFuture;
 use std::time::Duration;
 
 const SAMPLED_MESSAGES: usize = 10_000;
@@ -20,36 +21,41 @@ pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The columns of an authorized source, from its schema or from a sample, and the name of its
 /// encoding.
-pub async fn infer_schema(
-    spec: &ConnectorSpec,
-    access: &AccessPolicy,
-) -> Result<(InferredSchema, String)> {
-    if ["schema.registry", "schema.location", crate::network::aws::glue::SCHEMA_ARN]
-        .iter()
-        .any(|name| spec.encode_options.contains_key(*name))
-    {
-        return Ok((
-            InferredSchema {
-                columns: registered_columns(spec).await?,
-                ..InferredSchema::default()
-            },
-            spec.encode.clone(),
-        ));
-    }
-    let sampled = async {
-        if spec.has_snapshots() {
-            return Ok((crate::IcebergQuery::open(spec, access).await?.schema(), String::new()));
+pub fn infer_schema<'a>(
+    spec: &'a ConnectorSpec,
+    access: &'a AccessPolicy,
+) -> BoxFuture<'a, Result<(InferredSchema, String)>> {
+    Box::pin(async move {
+        if ["schema.registry", "schema.location", crate::network::aws::glue::SCHEMA_ARN]
+            .iter()
+            .any(|name| spec.encode_options.contains_key(*name))
+        {
+            return Ok((
+                InferredSchema {
+                    columns: registered_columns(spec).await?,
+                    ..InferredSchema::default()
+                },
+                spec.encode.clone(),
+            ));
         }
-        if connectors::place(spec)?.is_none() {
-            return Ok((sample_topic(spec, access).await?, spec.encode.clone()));
-        }
-        let files = FileSnapshot::list(spec, access).await?;
-        Ok((files.infer(&[]).await?, files.spec.encode))
-    };
-    let inferred = clock::timeout(SAMPLING_TIMEOUT, sampled)
-        .await
-        .unwrap_or_else(|| Err(Error::unavailable("reading a sample timed out")));
-    inferred.map_err(|error| error.context("cannot infer the columns"))
+        let sampled = async {
+            if spec.has_snapshots() {
+                return Ok((
+                    crate::IcebergQuery::open(spec, access).await?.schema(),
+                    String::new(),
+                ));
+            }
+            if connectors::place(spec)?.is_none() {
+                return Ok((sample_topic(spec, access).await?, spec.encode.clone()));
+            }
+            let files = FileSnapshot::list(spec, access).await?;
+            Ok((files.infer(&[]).await?, files.spec.encode))
+        };
+        let inferred = clock::timeout(SAMPLING_TIMEOUT, sampled)
+            .await
+            .unwrap_or_else(|| Err(Error::unavailable("reading a sample timed out")));
+        inferred.map_err(|error| error.context("cannot infer the columns"))
+    })
 }
 
 /// Reads the oldest messages, wherever the source itself starts.
@@ -114,29 +120,36 @@ async fn sample_topic(spec: &ConnectorSpec, access: &AccessPolicy) -> Result<Inf
 
 /// A warning if an authorized source finds no files or topics, or does not reach its schema
 /// registry. They may still come.
-pub async fn source_warning(spec: &ConnectorSpec, access: &AccessPolicy) -> Option<String> {
-    if let Some(registry) =
-        MessageFormat::parse(spec, 1).ok().and_then(|format| format.schemas.registry)
-        && let Err(error) = registry.probe(PROBE_TIMEOUT).await
-    {
-        return Some(format!("{error}; the source keeps trying"));
-    }
-    if spec.options.contains_key("topic.pattern")
-        && crate::connectors::kafka::count_topics(common::of_source(spec).ok()?.own).await.ok()?
-            == 0
-    {
-        return Some(
-            "no topic matches option \"topic.pattern\"; the source waits for topics".to_owned(),
-        );
-    }
-    connectors::place(spec).ok()??;
-    match clock::timeout(PROBE_TIMEOUT, FileSnapshot::list(spec, access)).await {
-        Some(listed) => {
-            listed.err().map(|error| format!("{}; the source waits for files", error.message()))
+pub fn source_warning<'a>(
+    spec: &'a ConnectorSpec,
+    access: &'a AccessPolicy,
+) -> BoxFuture<'a, Option<String>> {
+    Box::pin(async move {
+        if let Some(registry) =
+            MessageFormat::parse(spec, 1).ok().and_then(|format| format.schemas.registry)
+            && let Err(error) = registry.probe(PROBE_TIMEOUT).await
+        {
+            return Some(format!("{error}; the source keeps trying"));
         }
-        None => Some(format!(
-            "the store has not listed the files within {} s; the source keeps trying",
-            PROBE_TIMEOUT.as_secs()
-        )),
-    }
+        if spec.options.contains_key("topic.pattern")
+            && crate::connectors::kafka::count_topics(common::of_source(spec).ok()?.own)
+                .await
+                .ok()?
+                == 0
+        {
+            return Some(
+                "no topic matches option \"topic.pattern\"; the source waits for topics".to_owned(),
+            );
+        }
+        connectors::place(spec).ok()??;
+        match clock::timeout(PROBE_TIMEOUT, FileSnapshot::list(spec, access)).await {
+            Some(listed) => {
+                listed.err().map(|error| format!("{}; the source waits for files", error.message()))
+            }
+            None => Some(format!(
+                "the store has not listed the files within {} s; the source keeps trying",
+                PROBE_TIMEOUT.as_secs()
+            )),
+        }
+    })
 }

@@ -21,6 +21,7 @@ use eddyline_formats::transcode::BYTE_ORDER_MARK;
 use eddyline_objects::{ObjectInfo, ObjectStorage};
 use eddyline_protocol::{ConnectorSpec, ErrorRecord};
 use eddyline_types::{Error, Result, SqlState};
+use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use std::sync::Arc;
@@ -61,58 +62,65 @@ pub struct FileSnapshot {
 
 impl FileSnapshot {
     /// Lists the files of an authorized connector. Fails if there is none.
-    pub async fn list(spec: &ConnectorSpec, access: &AccessPolicy) -> Result<Self> {
-        let mut spec = crate::common::of_source(spec)?.own;
-        let place = crate::access::FileLocation::parse(&super::store_options::path(
-            &spec,
-            &mut crate::options::OptionReader::new(&spec.options),
-            true,
-        )?)?;
-        let mut store = SourceStore::open(&place.store_url, access)?;
-        store.is_patient = false;
-        let files = super::reader::list(&store.objects, &place).await?;
-        let Some(first) = files.first() else {
-            let message = match &place.pattern.exact {
-                Some(name) => {
-                    format!("file \"{}\" does not exist on the server", place.shown(name))
-                }
-                None => format!(
-                    "no file in \"{}\" matches the path",
-                    place.shown(&place.pattern.folder)
-                ),
+    pub fn list<'a>(
+        spec: &'a ConnectorSpec,
+        access: &'a AccessPolicy,
+    ) -> BoxFuture<'a, Result<Self>> {
+        Box::pin(async move {
+            let mut spec = crate::common::of_source(spec)?.own;
+            let place = crate::access::FileLocation::parse(&super::store_options::path(
+                &spec,
+                &mut crate::options::OptionReader::new(&spec.options),
+                true,
+            )?)?;
+            let mut store = SourceStore::open(&place.store_url, access)?;
+            store.is_patient = false;
+            let files = super::reader::list(&store.objects, &place).await?;
+            let Some(first) = files.first() else {
+                let message = match &place.pattern.exact {
+                    Some(name) => {
+                        format!("file \"{}\" does not exist on the server", place.shown(name))
+                    }
+                    None => format!(
+                        "no file in \"{}\" matches the path",
+                        place.shown(&place.pattern.folder)
+                    ),
+                };
+                return Err(Error::user(UNDEFINED_FILE, message)
+                    .with_hint("A folder's path ends with a slash."));
             };
-            return Err(Error::user(UNDEFINED_FILE, message)
-                .with_hint("A folder's path ends with a slash."));
-        };
-        if spec.encode.is_empty() {
-            encoding_of_name(&first.name).unwrap_or_default().clone_into(&mut spec.encode);
-        }
-        Ok(FileSnapshot { spec, defaults: ColumnDefaults::new(), store, files })
+            if spec.encode.is_empty() {
+                encoding_of_name(&first.name).unwrap_or_default().clone_into(&mut spec.encode);
+            }
+            Ok(FileSnapshot { spec, defaults: ColumnDefaults::new(), store, files })
+        })
     }
 
     /// A file that a client has sent, with the name and the options of its encoding.
-    pub async fn of_upload(
+    pub fn of_upload(
         content: Bytes,
         encode: String,
         options: Vec<(String, String)>,
-    ) -> Result<Self> {
-        let path = [("path".to_owned(), UPLOAD_PATH.to_owned())].into();
-        let encode_options = options.into_iter().collect();
-        let spec = ConnectorSpec {
-            connector: "file".into(),
-            options: path,
-            encode,
-            encode_options,
-            ..ConnectorSpec::default()
-        };
-        let place = FileSpec::parse(&spec)?.place;
-        let objects = ObjectStorage::open("memory://")?;
-        objects.put(place.pattern.exact.as_deref().unwrap_or_default(), content).await?;
-        Ok(FileSnapshot {
-            spec,
-            defaults: ColumnDefaults::new(),
-            files: super::reader::list(&objects, &place).await?,
-            store: SourceStore::of(objects),
+    ) -> BoxFuture<'static, Result<Self>> {
+        Box::pin(async move {
+            let path = [("path".to_owned(), UPLOAD_PATH.to_owned())].into();
+            let encode_options = options.into_iter().collect();
+            let spec = ConnectorSpec {
+                connector: "file".into(),
+                options: path,
+                encode,
+                encode_options,
+                ..ConnectorSpec::default()
+            };
+            let place = FileSpec::parse(&spec)?.place;
+            let objects = ObjectStorage::open("memory://")?;
+            objects.put(place.pattern.exact.as_deref().unwrap_or_default(), content).await?;
+            Ok(FileSnapshot {
+                spec,
+                defaults: ColumnDefaults::new(),
+                files: super::reader::list(&objects, &place).await?,
+                store: SourceStore::of(objects),
+            })
         })
     }
 
@@ -131,31 +139,33 @@ impl FileSnapshot {
 
     /// Infers the columns from a sample of the files. Fields named as one of `text_columns` are
     /// text.
-    pub async fn infer(&self, text_columns: &[String]) -> Result<InferredSchema> {
-        let spec = FileSpec::parse(&self.spec)?;
-        let mut sampler = SchemaSampler::new(spec.encoding.locale());
-        let files = Vec::from_iter(self.files.iter().filter(|file| file.size_bytes > 0));
-        let sampled = spread(&files, SAMPLED_FILES);
-        for file in &sampled {
-            let opener = self.opener(file)?;
-            let max_bytes = (SAMPLED_BYTES / sampled.len()).max(if opener.split() == UPLOAD_PATH {
-                file.size_bytes as usize
-            } else {
-                0
-            });
-            sample(&opener, max_bytes, &mut sampler)
-                .await
-                .map_err(|error| in_file(error, &opener.split()))?;
-        }
-        for file in files {
-            for (name, value) in partition::folder_values(
-                file.name.strip_prefix(&spec.place.pattern.folder).unwrap_or_default(),
-            ) {
-                sampler.add_partition(name, value.as_deref())?;
+    pub fn infer<'a>(
+        &'a self,
+        text_columns: &'a [String],
+    ) -> BoxFuture<'a, Result<InferredSchema>> {
+        Box::pin(async move {
+            let spec = FileSpec::parse(&self.spec)?;
+            let mut sampler = SchemaSampler::new(spec.encoding.locale());
+            let files = Vec::from_iter(self.files.iter().filter(|file| file.size_bytes > 0));
+            let sampled = spread(&files, SAMPLED_FILES);
+            for file in &sampled {
+                let opener = self.opener(file)?;
+                let max_bytes = (SAMPLED_BYTES / sampled.len())
+                    .max(if opener.split() == UPLOAD_PATH { file.size_bytes as usize } else { 0 });
+                sample(&opener, max_bytes, &mut sampler)
+                    .await
+                    .map_err(|error| in_file(error, &opener.split()))?;
             }
-        }
-        text_columns.iter().for_each(|name| sampler.keep_as_text(name));
-        sampler.finish(&self.spec.encode_options)
+            for file in files {
+                for (name, value) in partition::folder_values(
+                    file.name.strip_prefix(&spec.place.pattern.folder).unwrap_or_default(),
+                ) {
+                    sampler.add_partition(name, value.as_deref())?;
+                }
+            }
+            text_columns.iter().for_each(|name| sampler.keep_as_text(name));
+            sampler.finish(&self.spec.encode_options)
+        })
     }
 
     /// All rows, with the connector's columns.
