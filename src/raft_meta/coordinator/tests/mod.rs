@@ -294,11 +294,11 @@ fn a_view_joins_the_domain_of_its_table_and_commits_with_its_status() {
     rig.epochs.clear();
     assert_eq!(rig.create(1, "v", &[t]), ["propose create v"]);
     assert_eq!(rig.applied(), ["build d1 a1 [2 new]"]);
-    assert_eq!(rig.built(BuildTarget::Job(2)), ["inject d1 a1 e1 Plain [1, 2] attach 1"]);
+    assert_eq!(rig.built(BuildTarget::Job(2)), ["inject d1 a1 e1 Plain [2] attach 1"]);
     assert_eq!(rig.collected(d, a, 0, &[]), [""; 0]);
     assert_eq!(
         rig.after_ms(1),
-        ["inject d1 a1 e2 Plain [1, 2]"],
+        ["inject d1 a1 e2 Plain [2]"],
         "a backfill is driven by quick barriers"
     );
     assert_eq!(rig.collected(d, a, 0, &[2]), ["inject d1 a1 e3 Checkpoint [1, 2]"]);
@@ -325,7 +325,7 @@ fn a_view_over_two_domains_drains_and_merges_them_and_a_drop_splits_them() {
     assert_eq!(rig.collected(dt, at, 0, &[]), [""; 0]);
     assert_eq!(rig.uploaded(dt, at, 1), ["propose commit d1 e1"]);
     assert_eq!(rig.applied(), ["build d1 a1 [3 new]"]);
-    assert_eq!(rig.built(BuildTarget::Job(3)), ["inject d1 a1 e2 Plain [1, 2, 3] attach 2"]);
+    assert_eq!(rig.built(BuildTarget::Job(3)), ["inject d1 a1 e2 Plain [2, 3] attach 2"]);
     assert_eq!(rig.collected(dt, at, 0, &[3]), ["inject d1 a1 e3 Checkpoint [1, 2, 3]"]);
     rig.collected(dt, at, 0, &[3]);
     rig.uploaded(dt, at, 3);
@@ -393,16 +393,17 @@ fn barriers_flow_while_rows_do_and_checkpoints_come_once_a_second() {
     assert!(rig.injected_after_ms(1500).iter().all(|l| l.contains("Plain")));
 }
 
+fn write(table: u32, after: Epoch) -> ExecutorEvent {
+    ExecutorEvent::Write { jobs: vec![JobId(table)], after, needs_checkpoint: true }
+}
+
 #[test]
 fn a_statement_gets_a_checkpoint_at_once() {
     let mut rig = CoordinatorFixture::new();
     let (t, d, a) = rig.table("t");
     rig.settle(d, a);
     rig.epochs.clear();
-    assert_eq!(
-        rig.said(ExecutorEvent::Wake { job: JobId(t), after: None }),
-        ["inject d1 a1 e1 Checkpoint [1]"]
-    );
+    assert_eq!(rig.said(write(t, Epoch::MAX)), ["inject d1 a1 e1 Checkpoint [1]"]);
 }
 
 #[test]
@@ -412,12 +413,9 @@ fn rows_that_a_checkpoint_closes_ask_for_no_second_one() {
         let (t, d, a) = rig.table("t");
         rig.settle(d, a);
         rig.epochs.clear();
-        rig.said(ExecutorEvent::Wake { job: JobId(t), after: None });
+        rig.said(write(t, Epoch::MAX));
         let epoch = rig.epochs[0];
-        rig.said(ExecutorEvent::Wake {
-            job: JobId(t),
-            after: Some(if is_before { Epoch::ZERO } else { epoch }),
-        });
+        rig.said(write(t, if is_before { Epoch::ZERO } else { epoch }));
         assert_eq!(rig.coordinator.domains[&DomainId(d)].requested, !is_before);
     }
 }
