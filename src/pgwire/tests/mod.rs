@@ -183,6 +183,7 @@ fn copy_in() -> StatementOutcome {
         relation: ObjectId(1),
         columns: vec![0, 1],
         exprs: vec![],
+        late: vec![],
         numbered: vec![],
         options: lines(),
     }));

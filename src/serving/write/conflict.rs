@@ -26,6 +26,8 @@ pub struct OnConflict<'a> {
     pub arbiters: &'a [KeySpec],
     /// The row that replaces the stored one; `None`: the new row is left out.
     pub update: Option<&'a [Expr]>,
+    /// The generated columns that are then computed from that row.
+    pub late: &'a [(usize, Expr)],
     /// Which rows are replaced.
     pub filter: Option<&'a Expr>,
 }
@@ -150,8 +152,7 @@ pub async fn resolve(point: &ReadPoint, insertion: InsertRequest<'_>) -> Result<
         take_record_batch(&matches.stored, &UInt32Array::from(stored))?,
         take_record_batch(&whole, &UInt32Array::from(excluded))?,
     );
-    let halves =
-        updated_rows(&relation, &stored, &excluded, update, on.filter, insertion.parameters)?;
+    let halves = updated_rows(&relation, &stored, &excluded, update, on, insertion.parameters)?;
     let updated = from_rows(&relation, DmlKind::Update, halves.clone(), returning, cancel)?;
     check_moved_keys(point, table, &new, &halves).await?;
     done.affected += updated.affected;
@@ -169,7 +170,7 @@ fn updated_rows(
     stored: &RecordBatch,
     excluded: &RecordBatch,
     update: &[Expr],
-    filter: Option<&Expr>,
+    on: OnConflict<'_>,
     parameters: &[ArrayRef],
 ) -> Result<RecordBatch> {
     let mut columns: Vec<ArrayRef> =
@@ -179,7 +180,7 @@ fn updated_rows(
         parameters.iter().map(|p| take(p, &repeated, None)).collect::<Result<Vec<_>, _>>()?,
     );
     let mut both = positional(columns, stored.num_rows())?;
-    if let Some(filter) = filter {
+    if let Some(filter) = on.filter {
         let passes =
             CompiledExpr::compile(&filter.bytes, both.schema_ref())?.evaluate_strict(&both)?;
         both = filter_record_batch(&both, passes.as_boolean())?;
@@ -188,7 +189,9 @@ fn updated_rows(
         .iter()
         .map(|e| CompiledExpr::compile(&e.bytes, both.schema_ref())?.evaluate_strict(&both));
     let mut halves = both.columns()[..stored.num_columns()].to_vec();
-    halves.extend(new.collect::<Result<Vec<_>>>()?);
+    let new =
+        super::rows::with_late_columns(new.collect::<Result<_>>()?, on.late, both.num_rows())?;
+    halves.extend(new.columns().iter().cloned());
     super::declared_types::fit(relation, DmlKind::Update, positional(halves, both.num_rows())?)
 }
 

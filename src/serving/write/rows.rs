@@ -509,6 +509,24 @@ fn evaluate(
     Ok(RecordBatch::try_new_with_options(output.clone(), columns, &options)?)
 }
 
+/// Completes rows with the generated columns that are computed from their finished values.
+pub fn with_late_columns(
+    columns: Vec<ArrayRef>,
+    late: &[(usize, Expr)],
+    rows: usize,
+) -> Result<RecordBatch> {
+    let given = positional(columns, rows)?;
+    if late.is_empty() {
+        return Ok(given);
+    }
+    let mut columns = given.columns().to_vec();
+    for (at, expr) in late {
+        columns[*at] =
+            CompiledExpr::compile(&expr.bytes, given.schema_ref())?.evaluate_strict(&given)?;
+    }
+    positional(columns, rows)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

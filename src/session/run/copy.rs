@@ -306,14 +306,8 @@ pub(crate) async fn new_rows(
         columns
             .push(CompiledExpr::compile(&expr.bytes, sent.schema_ref())?.evaluate_strict(&sent)?);
     }
-    let schema = Schema::new(
-        columns
-            .iter()
-            .enumerate()
-            .map(|(i, c)| Field::new(format!("c{i}"), c.data_type().clone(), true))
-            .collect::<Vec<_>>(),
-    );
-    let full = RecordBatch::try_new_with_options(Arc::new(schema), columns, &options)?;
+    let full =
+        eddyline_serving::write::rows::with_late_columns(columns, &copy.late, sent.num_rows())?;
     eddyline_serving::write::rows::fitted(&relation, full).map(|rows| (relation, rows))
 }
 

@@ -388,6 +388,7 @@ pub(super) fn on_conflict<'a>(
     conflict.map(|conflict| OnConflict {
         arbiters,
         update: conflict.update.as_deref(),
+        late: &conflict.late,
         filter: conflict.filter.as_ref(),
     })
 }

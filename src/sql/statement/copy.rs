@@ -15,6 +15,8 @@ pub struct CopyIn {
     /// For each column of the table but the hidden row id: an expression over the sent columns and
     /// the numbered ones.
     pub exprs: Vec<Expr>,
+    /// The generated columns that are then computed from that row.
+    pub late: Vec<(usize, Expr)>,
     /// The data format.
     pub options: CopyOptions,
 }

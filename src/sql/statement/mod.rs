@@ -549,6 +549,8 @@ pub struct ConflictClause {
     pub arbiters: Vec<ObjectId>,
     /// DO UPDATE: the row that replaces the stored one; `None`: DO NOTHING.
     pub update: Option<Vec<Expr>>,
+    /// The generated columns that are then computed from that row.
+    pub late: Vec<(usize, Expr)>,
     /// Which rows are replaced.
     pub filter: Option<Expr>,
 }

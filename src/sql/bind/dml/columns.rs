@@ -18,7 +18,6 @@ use eddyline_types::sql_types::TIMETZ;
 use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use sqlparser::ast::{self, ObjectName, SelectItem, SetExpr, Spanned};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Binder<'_> {
@@ -344,29 +343,6 @@ pub(crate) fn check_width(width: usize, targets: usize, listed: bool) -> Result<
             SqlState::SYNTAX_ERROR,
             "INSERT has more target columns than expressions",
         ));
-    }
-    Ok(())
-}
-
-/// Computes generated columns from the values of the others, in UTC whoever writes the row.
-pub(crate) fn add_generated(
-    binder: &Binder<'_>,
-    relation: &Relation,
-    values: &mut BTreeMap<usize, Expr>,
-) -> Result<()> {
-    if relation.columns.iter().all(|c| c.generated.is_none()) {
-        return Ok(());
-    }
-    let base =
-        DFSchema::try_from(relation.schema().as_ref().clone()).map_err(|e| binder.failure(e))?;
-    let binder = Binder { zone: None, ..Binder::new(binder.parsed, &binder.context, &[], false) };
-    for (position, column) in relation.columns.iter().enumerate() {
-        let Some(text) = &column.generated else { continue };
-        let expr = binder.standalone(&parse_expr(text)?, &base, Some(column))?;
-        let value = plans::replace(expr, &|part| {
-            values.get(&base.maybe_index_of_column(part.try_as_col()?)?).cloned()
-        })?;
-        values.insert(position, value);
     }
     Ok(())
 }

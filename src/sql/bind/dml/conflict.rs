@@ -2,6 +2,7 @@
 
 use super::TableModification;
 use super::columns::{stored_default, visible_column};
+use super::generated::encode_late;
 use super::maintenance::{index_expr, row_condition, without_parentheses};
 use super::update::refuse_append_only;
 use crate::bind::Binder;
@@ -36,11 +37,13 @@ impl ConflictAction {
     /// Parameters become further columns.
     pub fn encode(
         self,
+        binder: &Binder<'_>,
+        relation: &Relation,
         arbiters: Vec<ObjectId>,
         parameters: &[DataType],
     ) -> Result<ConflictClause> {
         let ConflictAction::Update { row, filter, schema, stored: _ } = self else {
-            return Ok(ConflictClause { arbiters, update: None, filter: None });
+            return Ok(ConflictClause { arbiters, update: None, late: Vec::new(), filter: None });
         };
         let fields: Vec<Field> = parameters
             .iter()
@@ -60,6 +63,7 @@ impl ConflictAction {
         let encode = |expr: Expr| encode_expr(&plans::replace(expr, &column)?, &schema);
         Ok(ConflictClause {
             arbiters,
+            late: encode_late(binder, relation, &row)?,
             update: Some(row.into_iter().map(encode).collect::<Result<_>>()?),
             filter: filter.map(encode).transpose()?,
         })
@@ -208,6 +212,7 @@ impl QueryBinder<'_> {
         else {
             return Ok(vec![change]);
         };
+        change.add_late_columns(self.binder)?;
         let TableModification { relation, plan, mut values, numbered, .. } = change;
         let key = self
             .binder

@@ -118,6 +118,8 @@ pub(crate) fn rows_into(
         columns.map(|c| Field::new(&c.name, c.data_type.clone(), true)).collect();
     let schema = DFSchema::try_from(Schema::new(fields)).map_err(|e| binder.failure(e))?;
     dml::add_generated(binder, relation, &mut values)?;
-    let exprs = values.values().map(|e| encode_expr(e, &schema)).collect::<Result<_>>()?;
-    Ok(CopyIn { relation: relation.id, columns: targets, exprs, numbered, options })
+    let row = Vec::from_iter(values.into_values());
+    let exprs = row.iter().map(|e| encode_expr(e, &schema)).collect::<Result<_>>()?;
+    let late = super::generated::encode_late(binder, relation, &row)?;
+    Ok(CopyIn { relation: relation.id, columns: targets, exprs, late, numbered, options })
 }

@@ -1,7 +1,8 @@
 //! Expressions and plans over the stored rows of one table, for DDL.
 
 use super::TableModification;
-use super::columns::{add_generated, stored_default};
+use super::add_generated;
+use super::columns::stored_default;
 use super::update::refuse_append_only;
 use crate::bind::Binder;
 use crate::bind::query::scope::FromItem;

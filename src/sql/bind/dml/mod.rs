@@ -8,6 +8,7 @@ mod columns;
 mod conflict;
 pub(super) mod copy;
 mod fast_path;
+mod generated;
 mod insert;
 mod maintenance;
 mod merge;
@@ -15,9 +16,10 @@ mod returning;
 mod update;
 
 pub(crate) use columns::{
-    add_generated, check_width, column_position, default_text, insert_targets, parse_expr,
-    stored_default, visible_column,
+    check_width, column_position, default_text, insert_targets, parse_expr, stored_default,
+    visible_column,
 };
+pub(crate) use generated::add_generated;
 pub(crate) use maintenance::{
     converted_rows, delete_all, fill_new_columns, index_expr, row_condition, without_parentheses,
 };
@@ -72,7 +74,8 @@ impl TableModification {
         }
     }
 
-    fn finish(self, binder: &Binder<'_>, parameters: &[DataType]) -> Result<DmlStatement> {
+    fn finish(mut self, binder: &Binder<'_>, parameters: &[DataType]) -> Result<DmlStatement> {
+        self.add_late_columns(binder)?;
         let TableModification {
             relation,
             kind,
@@ -113,7 +116,7 @@ impl TableModification {
             returning,
             reads: binder.reads.borrow().iter().copied().collect(),
             conflict: conflict
-                .map(|(arbiters, action)| action.encode(arbiters, parameters))
+                .map(|(arbiters, action)| action.encode(binder, &relation, arbiters, parameters))
                 .transpose()?,
             numbered,
             locking: Vec::new(),

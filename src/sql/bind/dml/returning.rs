@@ -142,7 +142,9 @@ impl QueryBinder<'_> {
         changed: FromItem,
         others: NameScope,
     ) -> Result<FromItem> {
-        let (width, mut computed) = (change.relation.columns.len(), Vec::new());
+        change.add_late_columns(self.binder)?;
+        let width = change.relation.columns.len();
+        let mut computed = Vec::new();
         for value in &mut change.values[width..] {
             let column = self.fresh("value");
             computed

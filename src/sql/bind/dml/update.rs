@@ -1,7 +1,8 @@
 //! UPDATE and DELETE.
 
 use super::TableModification;
-use super::columns::{add_generated, is_default, is_generated, settable};
+use super::add_generated;
+use super::columns::{is_default, is_generated, settable};
 use crate::bind::expr::{TypedExpr, plain_arguments};
 use crate::bind::names::folded;
 use crate::bind::query::scope::{FromItem, NameScope};
