@@ -6,11 +6,10 @@
 
 pub mod bench;
 mod build_profile;
-pub mod config;
 pub mod demo;
 pub mod logging;
 pub mod node;
-pub mod shell;
-pub mod trust;
 
+pub use eddyline_config as config;
+pub use eddyline_shell::{self as shell, trust};
 pub use node::{Core, Infrastructure, Node, runtime, wait_for_signal};

@@ -14,7 +14,6 @@ use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::cdc::{CdcTablePhase, SNAPSHOT_REQUEST};
 use eddyline_protocol::{JobStatus, Relation};
 use eddyline_serving::reader::RelationReader;
-use eddyline_serving::system::cdc::{cdc_source_row, table_status};
 use eddyline_serving::{CancelToken, ReadFreshness};
 use eddyline_session::frontend::Frontend;
 use eddyline_session::outcome::{CommandTag, Notice, StatementOutcome};
@@ -25,6 +24,7 @@ use eddyline_session::write::commit;
 use eddyline_sql::statement::{
     BoundStatement, CdcStatement, CreateRelation, DdlStatement, DdlStep,
 };
+use eddyline_system::cdc::{cdc_source_row, table_status};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;

@@ -13,12 +13,12 @@ use eddyline_protocol::control::StatsByJob;
 use eddyline_protocol::node::{NodeInfo, NodeRole};
 use eddyline_protocol::{BarrierKind, StoreVersion};
 use eddyline_raft_meta::{BarrierRecord, MetaHandle, MetaStatus};
-use eddyline_serving::system::{
+use eddyline_store::StoreStats;
+use eddyline_store::backup::{self, BackupInfo};
+use eddyline_system::{
     BarrierRow, DomainRow, NodeRow, OperatorRow, SettingRow, ShardRow, SinkRow, SourceRow,
     SystemState,
 };
-use eddyline_store::StoreStats;
-use eddyline_store::backup::{self, BackupInfo};
 use eddyline_types::NodeId;
 use futures::future::BoxFuture;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -5,7 +5,6 @@ use crate::lookup::{self, PointRead};
 use crate::memory_pool::QueryMemoryPool;
 use crate::pin::{ClusterView, ReadFreshness, ReadPoint};
 use crate::query::{self, PlannerStates, QueryRows, QueryRun};
-use crate::system::{SystemSchemas, SystemState};
 use crate::vector_index_cache::VectorIndexCache;
 use crate::write::locks::RowLocks;
 use crate::write::rows::{DmlExecution, DmlRows};
@@ -57,17 +56,11 @@ struct ServingEngineInner {
     feeds: FeedRegistry,
     replicas: Arc<VectorIndexCache>,
     config: ServingConfig,
-    system: SystemSchemas,
 }
 
 impl ServingEngine {
     /// A serving engine over a store.
-    pub fn new(
-        store: Store,
-        view: Arc<dyn ClusterView>,
-        system: Arc<dyn SystemState>,
-        config: ServingConfig,
-    ) -> Result<Self> {
+    pub fn new(store: Store, view: Arc<dyn ClusterView>, config: ServingConfig) -> Result<Self> {
         let runtime = runtime(&config)?;
         let options = eddyline_expr::registry::session_config()
             .with_target_partitions(config.threads.max(1))
@@ -87,7 +80,6 @@ impl ServingEngine {
             .with_config(options)
             .with_runtime_env(runtime)
             .build();
-        let system = SystemSchemas::new(store.clone(), view.clone(), system);
         let feeds = FeedRegistry::new(store.clone(), view.clone());
         let states = PlannerStates::new(state, config.memory_bytes / 16);
         let replicas = Arc::new(VectorIndexCache::new(
@@ -104,7 +96,6 @@ impl ServingEngine {
                 feeds,
                 replicas,
                 config,
-                system,
             }),
         })
     }
@@ -200,11 +191,6 @@ impl ServingEngine {
     /// The node's change feeds.
     pub fn feeds(&self) -> &FeedRegistry {
         &self.inner.feeds
-    }
-
-    /// The system's schemas.
-    pub fn system(&self) -> &SystemSchemas {
-        &self.inner.system
     }
 
     /// The current catalog and frontiers.

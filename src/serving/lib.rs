@@ -1,12 +1,11 @@
-//! Serving: SELECT over pinned snapshots, point reads, the rows of DML statements, and the system's
-//! tables.
+//! Serving: SELECT over pinned snapshots, point reads, and the rows of DML statements.
 //!
 //! Reading order: [`engine`] (the handle), [`pin`] (read points), [`reader`] (one relation at one
 //! epoch), [`key_range`] (scan pruning), [`provider`] and [`query`] (DataFusion execution),
 //! `physical` (plan rewrites), [`lookup`] (point reads), [`write`](mod@write) (DML and
 //! constraints), [`feed`] (change feeds), `vector_index_cache`, `term_index`, [`cancel`],
-//! [`failure`], [`system`] (system catalogs). Handling SQL text, sending writes to the actors and
-//! waiting for commits belong to the session crate.
+//! [`failure`]. Handling SQL text, sending writes to the actors and waiting for commits belong to
+//! the session crate.
 
 pub mod cancel;
 mod cost;
@@ -14,7 +13,6 @@ pub mod direct;
 pub mod engine;
 pub mod failure;
 pub mod feed;
-pub mod health;
 mod interrupt;
 pub mod key_range;
 pub mod lookup;
@@ -27,7 +25,6 @@ pub mod query;
 pub mod reader;
 pub mod sequences;
 pub mod statistics;
-pub mod system;
 mod term_index;
 #[cfg(test)]
 mod testing;

@@ -6,7 +6,6 @@ use crate::engine::{ServingConfig, ServingEngine};
 use crate::lookup::PointRead;
 use crate::pin::{ClusterView, ReadFreshness, ReadPoint};
 use crate::query::QueryRun;
-use crate::system::SystemState;
 use arrow::array::{
     ArrayRef, AsArray, BinaryArray, BooleanArray, Int64Array, RecordBatch, StringArray,
 };
@@ -47,10 +46,6 @@ impl ClusterView for FakeClusterView {
         self.frontiers.lock().clone()
     }
 }
-
-struct EmptySystemState;
-
-impl SystemState for EmptySystemState {}
 
 struct ServingFixture {
     store: Store,
@@ -119,13 +114,8 @@ impl ServingFixture {
         };
         let store = Store::open(objects, config, Arc::default()).await.expect("a store");
         let view = Arc::new(FakeClusterView::default());
-        let serving = ServingEngine::new(
-            store.clone(),
-            view.clone(),
-            Arc::new(EmptySystemState),
-            ServingConfig::default(),
-        )
-        .expect("an engine");
+        let serving = ServingEngine::new(store.clone(), view.clone(), ServingConfig::default())
+            .expect("an engine");
         let world = ServingFixture { store, view, serving };
         world.create(relation(1, "t", RelationKind::Table, true));
         world.create(relation(2, "bag", RelationKind::MaterializedView, false));
@@ -465,13 +455,8 @@ async fn a_query_beyond_its_memory_is_refused_by_name() {
     world.set(1, &rows, 5);
     world.frontier(5, 0, 0);
     let config = ServingConfig { memory_bytes: 200_000, ..ServingConfig::default() };
-    let small = ServingEngine::new(
-        world.store.clone(),
-        world.view.clone(),
-        Arc::new(EmptySystemState),
-        config,
-    )
-    .expect("an engine");
+    let small =
+        ServingEngine::new(world.store.clone(), world.view.clone(), config).expect("an engine");
     let plan = scan(1)
         .aggregate(vec![col("s")], vec![count(lit(1i64))])
         .and_then(|b| b.build())

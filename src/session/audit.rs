@@ -3,7 +3,7 @@
 
 use crate::client::SessionOptions;
 use eddyline_env::clock;
-use eddyline_serving::system::AuditRow;
+use eddyline_system::AuditRow;
 use eddyline_types::Error;
 use parking_lot::Mutex;
 use std::collections::VecDeque;

@@ -1,6 +1,6 @@
 //! Who a client is, and how it is connected.
 
-use eddyline_serving::system::ActivityTimes;
+use eddyline_system::ActivityTimes;
 
 /// The database that always exists, and that REST serves by default.
 pub const DATABASE: &str = eddyline_protocol::database::DEFAULT_DATABASE;

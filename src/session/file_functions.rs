@@ -7,9 +7,9 @@ use crate::session::Session;
 use crate::session::caches::MAX_SCHEMAS;
 use eddyline_connect::{FileSnapshot, IcebergQuery, InferredSchema};
 use eddyline_protocol::{ColumnDef, ConnectorSpec};
-use eddyline_serving::system::TableSource;
-use eddyline_serving::system::stream_table::stream_table;
 use eddyline_sql::statement::NEW_RELATION;
+use eddyline_system::TableSource;
+use eddyline_system::stream_table::stream_table;
 use eddyline_types::Result;
 use futures::{StreamExt, TryFutureExt};
 use std::sync::Arc;
@@ -61,7 +61,7 @@ impl Session {
             };
             rows.try_flatten_stream().map(move |batch| redactor.result(batch)).boxed()
         };
-        eddyline_serving::system::external_table::external_table(schema, Arc::new(open))
+        eddyline_system::external_table::external_table(schema, Arc::new(open))
     }
 
     /// A table that lists and reads the files for each scan.

@@ -3,7 +3,7 @@
 use crate::frontend::Frontend;
 use crate::session::Session;
 use eddyline_env::clock;
-use eddyline_serving::health::{self, HealthReport};
+use eddyline_system::health::{self, HealthReport};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use std::sync::Arc;
 use std::time::Duration;

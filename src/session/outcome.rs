@@ -4,8 +4,8 @@ use crate::panic_guard::contained_rows;
 use arrow::array::{Int32Array, RecordBatch};
 use arrow::datatypes::{Field, SchemaRef};
 use eddyline_expr::functions;
-use eddyline_serving::system::StatementCall;
 use eddyline_sql::statement::{CopyIn, CopyOptions};
+use eddyline_system::StatementCall;
 use eddyline_types::wire_column::WireColumn;
 use eddyline_types::{Epoch, Result};
 use futures::stream::{BoxStream, StreamExt};
@@ -215,7 +215,7 @@ mod tests {
         let guard = std::sync::Arc::new(());
         let batch = RecordBatch::new_empty(std::sync::Arc::new(arrow::datatypes::Schema::empty()));
         let shape = crate::statement_shape::of("SELECT", false);
-        let call = eddyline_serving::system::StatementStatistics::default().call(
+        let call = eddyline_system::StatementStatistics::default().call(
             "",
             "",
             &shape,

@@ -10,12 +10,12 @@ use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use eddyline_protocol::catalog::{CatalogChange, DEFAULT_SCHEMA};
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{Catalog, Relation};
-use eddyline_serving::system::{
-    CatalogReader, ScalarUDF, SessionFunctionContext, StatementShape, SystemSchemas, TableFunction,
-    TableSource,
-};
 use eddyline_sql::statement::{
     BindContext, BoundStatement, DdlStep, FeedDestination, ParsedStatement, SystemTables,
+};
+use eddyline_system::{
+    CatalogReader, ScalarUDF, SessionFunctionContext, StatementShape, SystemSchemas, TableFunction,
+    TableSource,
 };
 use eddyline_types::wire_column::WireColumn;
 use eddyline_types::{Error, ObjectId, Result, SqlState};
@@ -176,8 +176,7 @@ impl<'a> BindEnvironment<'a> {
         };
         let schemas = self
             .frontend
-            .serving()
-            .system()
+            .system_schemas()
             .seen_through(crate::connectors::RedactedView::of(&self.session.view), reader);
         let system = SessionSystemTables {
             schemas,
@@ -388,7 +387,7 @@ impl SystemTables for SessionSystemTables<'_> {
         let frontend = self.session.frontend.clone();
         let catalog = self.session.view.stored();
         let source = source.clone();
-        eddyline_serving::system::stream_table::stream_table(
+        eddyline_system::stream_table::stream_table(
             schema,
             Box::new(move || crate::source_preview::messages(&frontend, &catalog, &source)),
         )

@@ -3,10 +3,10 @@
 use crate::budget::MemoryCharge;
 use arrow::datatypes::{DataType, Field, SchemaRef};
 use eddyline_expr::direct::{AccessPath, DirectStep};
-use eddyline_serving::system::StatementShape;
 use eddyline_sql::statement::{
     BoundStatement, DmlKind, ParsedStatement, SavepointKind, StatementKind, TransactionStatement,
 };
+use eddyline_system::StatementShape;
 use eddyline_types::ObjectId;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,7 +1,7 @@
 //! A statement as `pg_stat_statements` shows it: without constants and comments.
 
 use crate::literals::token;
-use eddyline_serving::system::StatementShape;
+use eddyline_system::StatementShape;
 use std::fmt::Write;
 use std::hash::{DefaultHasher, Hasher};
 

@@ -225,7 +225,7 @@ def test_the_manual_has_every_reason_and_alert():
     page = (ROOT / "docs/health.md").read_text()
     reasons = re.findall(
         r'"(\w+)", (?:Lagging|Stalled|Failed)',
-        (ROOT / "src/serving/health/reason.rs").read_text(),
+        (ROOT / "src/system/health/reason.rs").read_text(),
     )
     assert set(re.findall(r"^\| `(\w+)` \| [a-z]", page, re.MULTILINE)) == {
         *reasons,

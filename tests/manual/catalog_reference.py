@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from harness import ROOT
 from manual.generated import page, table
 
-SOURCE = "src/serving/system/eddy_rows.rs"
+SOURCE = "src/system/eddy_rows.rs"
 SQL_TYPES = {
     "bool": "boolean",
     "i32": "integer",

@@ -9,7 +9,7 @@ use std::process::Command;
 
 /// Others' work that is in the repository and in the binary, and its licence file.
 const BUNDLED: &[(&str, &str)] = &[
-    ("PostgreSQL", "src/serving/system/builtin/COPYRIGHT"),
+    ("PostgreSQL", "src/system/builtin/COPYRIGHT"),
     ("the console's libraries", "src/http/console/vendor/LICENSES.txt"),
 ];
 

@@ -27,11 +27,14 @@ pub(crate) const LAYERS: &[(&str, u32)] = &[
     ("raft_meta", 4),
     ("actors", 6),
     ("serving", 4),
+    ("system", 5),
     ("login", 3),
     ("session", 7),
     ("ddl", 8),
     ("pgwire", 8),
     ("http", 8),
+    ("config", 8),
+    ("shell", 8),
 ];
 
 /// Dependencies that only some crates may name.
@@ -53,7 +56,7 @@ const HOMES: &[(&str, &[&str])] = &[
     ("reqwest", &["objects", "iceberg", "connect"]),
     ("mysql_async", &["connect"]),
     ("ring", &["connect", "login", "session"]),
-    ("datafusion", &["expr", "sql", "serving", "operators"]),
+    ("datafusion", &["expr", "sql", "serving", "system", "operators"]),
     ("datafusion-proto", &["expr"]),
     ("metrics-exporter-prometheus", &["env"]),
 ];

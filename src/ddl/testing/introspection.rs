@@ -64,7 +64,7 @@ async fn psql_finds_relations_columns_and_indexes() {
         FROM pg_catalog.pg_attribute a WHERE a.attrelid = '16385' AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum";
     assert_eq!(
         rows(&mut s, describe).await,
-        "k|bigint|NULL|true\ns|text|'x'::text|true\nv|integer|NULL|false"
+        "k|bigint|NULL|true\ns|character varying|'x'::character varying|true\nv|integer|NULL|false"
     );
     let indexes = "SELECT c2.relname, i.indisprimary, pg_catalog.pg_get_indexdef(i.indexrelid, 0, true),
           pg_catalog.pg_get_constraintdef(con.oid, true), contype
@@ -104,7 +104,7 @@ async fn clients_learn_about_server_and_session() {
     );
     let columns = "SELECT table_name, column_name, data_type FROM information_schema.columns \
                    WHERE table_name = 't' AND column_name = 's'";
-    assert_eq!(rows(&mut s, columns).await, "t|s|text");
+    assert_eq!(rows(&mut s, columns).await, "t|s|character varying");
     let statement = s
         .parse("SELECT oid, oid, relname AS \"Name\" FROM pg_class")
         .expect("a statement")
@@ -125,8 +125,8 @@ async fn clients_learn_about_server_and_session() {
 async fn every_system_table_can_be_read() {
     let (mut s, _) = session().await;
     ok(&mut s, "CREATE TABLE t (k BIGINT PRIMARY KEY, s VARCHAR)").await;
-    for schema in eddyline_serving::system::SystemSchemas::NAMES {
-        for name in s.frontend().serving().system().table_names(schema) {
+    for schema in eddyline_system::SystemSchemas::NAMES {
+        for name in s.frontend().system_schemas().table_names(schema) {
             rows(&mut s, &format!("SELECT * FROM {schema}.{name}")).await;
         }
     }

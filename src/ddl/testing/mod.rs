@@ -18,7 +18,6 @@ use eddyline_raft_meta::command::{
 };
 use eddyline_raft_meta::state::MetaState;
 use eddyline_raft_meta::{MetaReply, MetaRequest};
-use eddyline_serving::system::SystemState;
 use eddyline_session::client::{ClientProtocol, SessionOptions};
 use eddyline_session::frontend::{Frontend, FrontendLimits, FrontendParts};
 use eddyline_session::meta_client::MetaClient;
@@ -26,6 +25,7 @@ use eddyline_session::outcome::{NoticeSeverity, StatementOutcome};
 use eddyline_session::session::Session;
 use eddyline_session::transaction::TransactionStatus;
 use eddyline_store::{Store, StoreConfig};
+use eddyline_system::SystemState;
 use eddyline_types::{Epoch, Error, JobId, NodeId, ObjectId, Result, SqlState};
 use futures::TryStreamExt;
 use futures::future::BoxFuture;

@@ -11,7 +11,7 @@ use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::subscription::FEED_RETENTION_MS;
 use eddyline_raft_meta::MetaRequest;
 use eddyline_serving::feed::{FeedEvent, FeedMetaClient, FeedSubscriber};
-use eddyline_serving::health::HealthStatus;
+use eddyline_system::health::HealthStatus;
 use eddyline_types::{Epoch, Error, JobId, ObjectId, Result, SqlState};
 use futures::future::BoxFuture;
 use std::hash::{DefaultHasher, Hash, Hasher};

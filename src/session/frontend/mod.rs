@@ -20,11 +20,12 @@ use eddyline_connect::access::AccessPolicy;
 use eddyline_login::tls::ServerTls;
 use eddyline_protocol::control::{DmlSink, StatsByJob};
 use eddyline_protocol::{Catalog, Frontiers};
-use eddyline_serving::health::HealthMonitor;
-use eddyline_serving::system::watermarks::{WatermarkRow, watermark_rows};
-use eddyline_serving::system::{AuditRow, SessionRow, StatementStatistics, SystemState};
 use eddyline_serving::{CancelReason, ClusterView, LockGuard, ServingConfig, ServingEngine};
 use eddyline_store::Store;
+use eddyline_system::SystemSchemas;
+use eddyline_system::health::HealthMonitor;
+use eddyline_system::watermarks::{WatermarkRow, watermark_rows};
+use eddyline_system::{AuditRow, SessionRow, StatementStatistics, SystemState};
 use eddyline_types::{JobId, NodeId, ObjectId, Result};
 use std::sync::Arc;
 use std::time::Duration;
@@ -102,6 +103,7 @@ struct FrontendInner {
     limits: FrontendLimits,
     coordinator: Arc<dyn MetaClient>,
     serving: ServingEngine,
+    schemas: SystemSchemas,
     system: Arc<FrontendSystemState>,
     dml: Arc<dyn DmlSink>,
     registry: Arc<SessionRegistry>,
@@ -145,7 +147,8 @@ impl Frontend {
             monitor: HealthMonitor::default(),
             statements: StatementStatistics::default(),
         });
-        let serving = ServingEngine::new(parts.store, view, system.clone(), config)?;
+        let schemas = SystemSchemas::new(parts.store.clone(), view.clone(), system.clone());
+        let serving = ServingEngine::new(parts.store, view, config)?;
         let (limits, coordinator, dml, vault) =
             (parts.limits, parts.coordinator, parts.dml, parts.vault);
         let sequence_cache = Arc::new(SequenceCache::new(coordinator.clone()));
@@ -160,6 +163,7 @@ impl Frontend {
             limits,
             coordinator,
             serving,
+            schemas,
             dml,
             registry,
             vault,
@@ -280,6 +284,10 @@ impl Frontend {
         &self.inner.serving
     }
 
+    pub fn system_schemas(&self) -> &SystemSchemas {
+        &self.inner.schemas
+    }
+
     /// The watermarks of all running jobs.
     pub fn watermarks(&self) -> Vec<WatermarkRow> {
         watermark_rows(&self.default_catalog(), &self.inner.system.shards())
@@ -360,7 +368,7 @@ impl Frontend {
     }
 
     /// The delivery of all sinks.
-    pub fn sinks(&self) -> Vec<eddyline_serving::system::SinkRow> {
+    pub fn sinks(&self) -> Vec<eddyline_system::SinkRow> {
         self.inner.system.sinks()
     }
 
@@ -433,23 +441,23 @@ impl SystemState for FrontendSystemState {
         self.system.job_stats()
     }
 
-    fn shards(&self) -> Vec<eddyline_serving::system::ShardRow> {
+    fn shards(&self) -> Vec<eddyline_system::ShardRow> {
         self.system.shards()
     }
 
-    fn sources(&self) -> Vec<eddyline_serving::system::SourceRow> {
+    fn sources(&self) -> Vec<eddyline_system::SourceRow> {
         self.system.sources()
     }
 
-    fn sinks(&self) -> Vec<eddyline_serving::system::SinkRow> {
+    fn sinks(&self) -> Vec<eddyline_system::SinkRow> {
         self.system.sinks()
     }
 
-    fn domains(&self) -> Vec<eddyline_serving::system::DomainRow> {
+    fn domains(&self) -> Vec<eddyline_system::DomainRow> {
         self.system.domains()
     }
 
-    fn barriers(&self) -> Vec<eddyline_serving::system::BarrierRow> {
+    fn barriers(&self) -> Vec<eddyline_system::BarrierRow> {
         self.system.barriers()
     }
 
@@ -469,11 +477,11 @@ impl SystemState for FrontendSystemState {
         self.system.backups()
     }
 
-    fn nodes(&self) -> Vec<eddyline_serving::system::NodeRow> {
+    fn nodes(&self) -> Vec<eddyline_system::NodeRow> {
         self.system.nodes()
     }
 
-    fn settings(&self) -> Vec<eddyline_serving::system::SettingRow> {
+    fn settings(&self) -> Vec<eddyline_system::SettingRow> {
         self.system.settings()
     }
 

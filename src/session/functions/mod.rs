@@ -5,8 +5,8 @@ pub(crate) mod advisory;
 use crate::control::SessionControl;
 use arrow::datatypes::DataType;
 use eddyline_env::clock;
-use eddyline_serving::system::functions::{number, string, volatile};
-use eddyline_serving::system::{ScalarUDF, ScalarValue};
+use eddyline_system::functions::{number, string, volatile};
+use eddyline_system::{ScalarUDF, ScalarValue};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -542,9 +542,7 @@ async fn every_catalog_table_has_a_rule_and_shows_no_hidden_value() {
     let system = "SELECT table_schema || '.' || table_name FROM information_schema.tables WHERE \
                   table_schema IN ('eddy_catalog', 'pg_catalog', 'information_schema')";
     let mut all = names(rows(&u, system).await.iter().map(|row| row[0].as_str()));
-    all.extend(
-        eddyline_serving::system::postgres::NAMES.iter().map(|name| format!("pg_catalog.{name}")),
-    );
+    all.extend(eddyline_system::postgres::NAMES.iter().map(|name| format!("pg_catalog.{name}")));
     for table in all {
         let text = format!("{:?}", rows(&u, &format!("SELECT * FROM {table}")).await);
         let hexadecimal: String = MARKER.bytes().map(|byte| format!("{byte:02x}")).collect();

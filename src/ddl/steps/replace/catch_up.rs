@@ -9,7 +9,6 @@ use eddyline_protocol::{
     RelationKind,
 };
 use eddyline_serving::CancelToken;
-use eddyline_serving::system::SourceRow;
 use eddyline_session::frontend::Frontend;
 use eddyline_session::outcome::Notice;
 use eddyline_session::session::Session;
@@ -18,6 +17,7 @@ use eddyline_sql::rewire::RewireObstacle;
 use eddyline_sql::statement::CreateRelation;
 use eddyline_store::ScanOptions;
 use eddyline_store::difference::TableDifference;
+use eddyline_system::SourceRow;
 use eddyline_types::{Error, JobId, ObjectId, Result, SqlState};
 use futures::TryStreamExt;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,7 +1,6 @@
 //! A table of another system, which is told the columns and conditions of each scan.
 
 use super::stream_table::stream_provider;
-use crate::failure::into_datafusion;
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
@@ -14,6 +13,7 @@ use datafusion::logical_expr::{
 use datafusion::physical_plan::ExecutionPlan;
 use eddyline_env::clock::StatementTime;
 use eddyline_protocol::connector::scan::{ExternalScan, PruningFilter};
+use eddyline_serving::failure::into_datafusion;
 use eddyline_types::Result;
 use futures::stream::BoxStream;
 use std::ops::Bound::{Excluded, Included, Unbounded};

@@ -8,6 +8,7 @@ mod help;
 mod input;
 mod line_editor;
 mod output;
+pub mod trust;
 
 use crate::trust::Trust;
 use backslash::ShellState;

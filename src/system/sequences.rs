@@ -1,8 +1,6 @@
 //! `nextval`, `currval`, `setval` and `lastval`.
 
 use super::{SessionFunctionContext, SystemTableContext, postgres};
-use crate::pin::ClusterView;
-use crate::sequences::SessionSequences;
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array};
 use arrow::datatypes::{DataType, Int64Type};
 use datafusion::error::{DataFusionError, Result as DfResult};
@@ -13,6 +11,8 @@ use datafusion::logical_expr::{
 use eddyline_env::spawn;
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{Catalog, Relation};
+use eddyline_serving::pin::ClusterView;
+use eddyline_serving::sequences::SessionSequences;
 use eddyline_types::{Error, Result, SqlState};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;

@@ -25,7 +25,7 @@ pub(crate) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn Tabl
     let system = ctx.system.clone();
     let ctx = ctx.clone();
     let table = match name {
-        "health" => super::health::table(ctx),
+        "health" => super::health_tables::table(ctx),
         "usage" => super::usage::usage(ctx),
         "history" => super::usage::history(ctx).ok()?,
         "jobs" => jobs(ctx),

@@ -583,7 +583,7 @@ system_tables! {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::system::row::SystemRow;
+    use crate::row::SystemRow;
 
     #[test]
     fn error_records_are_stored_as_declared() {

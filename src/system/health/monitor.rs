@@ -2,7 +2,7 @@
 
 use super::usage::{JobUsage, UsageCounters};
 use super::{HealthReport, HealthStatus, ObjectHealth};
-use crate::system::SystemState;
+use crate::SystemState;
 use eddyline_protocol::Catalog;
 use eddyline_types::ObjectId;
 use parking_lot::Mutex;

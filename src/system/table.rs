@@ -1,7 +1,6 @@
 //! Tables whose rows are made when they are scanned, and the small row builder that they share.
 
 use super::row::SystemRow;
-use crate::failure::into_datafusion;
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
 use async_trait::async_trait;
@@ -12,6 +11,7 @@ use datafusion::error::Result as DfResult;
 use datafusion::logical_expr::Expr;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::scalar::ScalarValue;
+use eddyline_serving::failure::into_datafusion;
 use eddyline_types::{Error, Result};
 use futures::TryFutureExt;
 use futures::future::BoxFuture;
@@ -196,9 +196,8 @@ impl SystemRows {
         for (column, field) in self.columns.into_iter().zip(self.schema.fields()) {
             arrays.push(match column.is_empty() {
                 true => arrow::array::new_empty_array(field.data_type()),
-                false => {
-                    ScalarValue::iter_to_array(column).map_err(crate::failure::from_datafusion)?
-                }
+                false => ScalarValue::iter_to_array(column)
+                    .map_err(eddyline_serving::failure::from_datafusion)?,
             });
         }
         let options = RecordBatchOptions::new().with_row_count(Some(self.count));

@@ -2,7 +2,6 @@
 
 use super::format_type::format_type;
 use super::{SystemTableContext, postgres, privileges, routines};
-use crate::sequences::SessionSequences;
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{DataType, Int64Type};
 use datafusion::error::{DataFusionError, Result as DfResult};
@@ -11,6 +10,7 @@ use datafusion::logical_expr::{
 };
 use datafusion::scalar::ScalarValue;
 use eddyline_protocol::Catalog;
+use eddyline_serving::sequences::SessionSequences;
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};

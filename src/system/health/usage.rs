@@ -1,6 +1,6 @@
 //! What each job costs: rates between two samples of its shards' counters, and its size.
 
-use crate::system::{ShardRow, SystemState};
+use crate::{ShardRow, SystemState};
 use eddyline_protocol::Catalog;
 use eddyline_types::{FragmentId, ObjectId, ShardId, TableId};
 use std::collections::{BTreeMap, HashMap};

@@ -13,7 +13,7 @@ pub use monitor::HealthMonitor;
 pub(crate) use monitor::MinuteSummary;
 pub use reason::{HealthReason, HealthStatus};
 
-use crate::system::SystemState;
+use crate::SystemState;
 use eddyline_protocol::{Catalog, Frontiers, RelationKind};
 use eddyline_types::ObjectId;
 use findings::OwnFindings;

@@ -598,7 +598,7 @@ mod tests {
 
     #[test]
     fn the_sample_file_has_every_setting_with_its_default() {
-        let text = include_str!("../config/eddyline.toml");
+        let text = include_str!("../../config/eddyline.toml");
         let mut wanted = toml::Table::try_from(defaults()).expect("a table");
         for by_machine in ["parallelism", "memory_limit"] {
             assert!(

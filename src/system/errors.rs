@@ -4,7 +4,6 @@
 //! those only through a view.
 
 use super::SystemTableContext;
-use crate::failure::into_datafusion;
 use arrow::array::{ArrayRef, Int64Array, RecordBatch, StringArray, new_null_array};
 use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
@@ -20,6 +19,7 @@ use eddyline_protocol::Job;
 use eddyline_protocol::error_record::errors_schema;
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::visibility::HIDDEN;
+use eddyline_serving::failure::into_datafusion;
 use eddyline_store::{ScanOptions, StoreSnapshot};
 use eddyline_types::{Epoch, JobId, TableId};
 use futures::StreamExt;

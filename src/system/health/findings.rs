@@ -1,8 +1,8 @@
 //! Turns runtime statistics into findings about single jobs.
 
 use super::reason::{self, HealthReason};
-use crate::system::cdc::cdc_source_row;
-use crate::system::{BarrierRow, DomainRow, ShardRow, SystemState, is_paused};
+use crate::cdc::cdc_source_row;
+use crate::{BarrierRow, DomainRow, ShardRow, SystemState, is_paused};
 use eddyline_protocol::delay::{DelayStage, StageDelay};
 use eddyline_protocol::fault::RelationFault;
 use eddyline_protocol::{Catalog, Frontiers, JobStatus, StoreVersion};

@@ -1,6 +1,5 @@
 //! A table whose rows come from a stream that is opened for each scan.
 
-use crate::failure::into_datafusion;
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use datafusion::catalog::streaming::StreamingTable;
@@ -10,6 +9,7 @@ use datafusion::logical_expr::TableSource;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::streaming::PartitionStream;
 use eddyline_expr::errors::from_datafusion;
+use eddyline_serving::failure::into_datafusion;
 use eddyline_types::Result;
 use futures::TryStreamExt;
 use futures::stream::BoxStream;

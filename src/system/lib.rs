@@ -17,6 +17,7 @@ pub mod external_table;
 mod format_type;
 pub mod functions;
 pub mod health;
+pub mod health_tables;
 mod index_methods;
 mod information;
 mod keys;
@@ -51,7 +52,6 @@ pub use state::{
 };
 pub use statements::{StatementCall, StatementShape, StatementStatistics};
 
-use crate::pin::ClusterView;
 use datafusion::catalog::TableProvider;
 use datafusion::datasource::provider_as_source;
 use eddyline_expr::registry;
@@ -59,6 +59,7 @@ use eddyline_protocol::StoredExpr;
 use eddyline_protocol::role::ROOT;
 use eddyline_protocol::visibility::HIDDEN;
 use eddyline_protocol::{Catalog, Relation};
+use eddyline_serving::pin::ClusterView;
 use eddyline_store::Store;
 use eddyline_types::{ObjectId, Result};
 use std::sync::{Arc, LazyLock};
