@@ -332,8 +332,8 @@ fn append(
 /// The message of a problem with a column starts with that column.
 fn in_row(row: usize, (error, column): RecordError) -> Error {
     let place = format!("row {}{}", row + 1, if column.is_some() { "," } else { ":" });
-    let placed = Error::new(error.kind(), error.sqlstate(), format!("{place} {}", error.message()));
-    placed.with_notes_of(&error)
+    let placed = format!("{place} {}", error.message());
+    error.with_message(placed)
 }
 
 /// Clients send documents as text, and text as documents: a text column takes the JSON of an array

@@ -227,10 +227,9 @@ impl Error {
         self
     }
 
-    /// Takes the detail and the hint of another error.
-    pub fn with_notes_of(mut self, other: &Error) -> Self {
-        self.0.detail.clone_from(&other.0.detail);
-        self.0.hint.clone_from(&other.0.hint);
+    /// The same error in other words. It keeps its cause.
+    pub fn with_message(mut self, message: impl Into<String>) -> Self {
+        self.0.message = message.into();
         self
     }
 

@@ -1,5 +1,6 @@
 """CREATE OR REPLACE FUNCTION, and the definitions that call the function."""
 
+import re
 import subprocess
 
 import pytest
@@ -148,7 +149,9 @@ def test_drop_names_the_relations_that_still_call_the_function(server):
     server.run(
         "CREATE TABLE other (f int CHECK (f > 0))", "CREATE INDEX by_f ON other (f(f))"
     )
-    assert set(server.notices("DROP FUNCTION f").split('"')[1::2]) == {*callers, "by_f"}
+    warnings = server.notices("DROP FUNCTION f")
+    named = re.findall(r"(\w+) depends on dropped function", warnings)
+    assert set(named) == {*callers, "by_f"}
 
 
 def test_a_function_that_is_created_again_is_like_a_replacement(server):

@@ -8,7 +8,6 @@ const SHOW_HINTS: &[&str] = &[
     "src/connect/connectors/database/cdc/evolution.rs",
     "src/connect/common/redact.rs",
     "src/connect/source/mod.rs",
-    "src/formats/convert/column.rs",
     "src/http/failure.rs",
     "src/node/mod.rs",
     "src/pgwire/reply.rs",

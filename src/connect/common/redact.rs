@@ -91,7 +91,7 @@ impl Redactor {
     }
 
     pub(crate) fn error(&self, error: &Error) -> Error {
-        let mut redacted = Error::new(error.kind(), error.sqlstate(), self.text(error.message()));
+        let mut redacted = error.clone().with_message(self.text(error.message()));
         if let Some(detail) = error.detail() {
             redacted = redacted.with_detail(self.text(detail));
         }

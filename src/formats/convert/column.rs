@@ -96,14 +96,7 @@ impl DatumColumn {
             true => message.to_owned(),
             false => format!("column \"{}\": {}{end}", self.name, kept.replace('\0', "\\0")),
         };
-        let mut problem = Error::new(error.kind(), error.sqlstate(), named);
-        if let Some(detail) = error.detail() {
-            problem = problem.with_detail(detail);
-        }
-        if let Some(hint) = error.hint() {
-            problem = problem.with_hint(hint);
-        }
-        (problem, Some(self.name.clone()))
+        (error.with_message(named), Some(self.name.clone()))
     }
 
     /// Appends a value.

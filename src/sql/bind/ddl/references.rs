@@ -261,8 +261,9 @@ fn pinned(
         let name = name_of(object);
         if mention.name != name || mention.schema.as_deref().unwrap_or(schema) != object.schema_name
         {
-            // SERIAL spells a sequence in this way too.
+            // SERIAL spells a sequence in this way too. A domain's default keeps its qualifier.
             let is_plain = mention.kind == ReferenceKind::Relation
+                && mention.schema.is_none()
                 && [schema, &object.schema_name] == [DEFAULT_SCHEMA; 2];
             let qualifier = (!is_plain).then_some(object.schema_name.as_str());
             edits.push((mention.bytes.clone(), mention.spelling(qualifier, name)));
