@@ -4,14 +4,14 @@
 use crate::recover;
 use crate::steps::replace;
 use eddyline_env::{clock, spawn};
+use eddyline_planner::upgrade::{
+    AWAITS_REBUILD, mark_processing_time, repaired_defaults, with_references,
+};
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::{JobStatus, Relation};
 use eddyline_serving::CancelToken;
 use eddyline_session::client::{ClientProtocol, DATABASE, SessionOptions};
 use eddyline_session::frontend::Frontend;
-use eddyline_sql::upgrade::{
-    AWAITS_REBUILD, mark_processing_time, repaired_defaults, with_references,
-};
 use eddyline_types::{ErrorKind, ObjectId, Result};
 use std::sync::Arc;
 use std::time::Duration;

@@ -61,10 +61,10 @@ pub use client::{CancelKey, ClientProtocol, DATABASE, SessionInfo, SessionOption
 pub use connectors::{AuthorizedConnector, ConnectorAuthorizer};
 pub use ddl_executor::DdlExecutor;
 pub use defaults::{column_defaults, current_defaults};
+pub use eddyline_planner::deploy::ApplyRequest;
+pub use eddyline_planner::upgrade::migrated_catalog;
 pub use eddyline_serving::feed::{ChangeBatch, FeedEvent, FeedStart as FeedFrom};
-pub use eddyline_sql::deploy::ApplyRequest;
 pub use eddyline_sql::statement::{CopyIn, CopyOptions};
-pub use eddyline_sql::upgrade::migrated_catalog;
 pub use eddyline_sql::{parse, redacted_definition, unparsed_without_secrets, without_secrets};
 pub use eddyline_system::SystemState;
 pub use eddyline_system::health::{HealthReport, ObjectHealth, label as relation_label};

@@ -197,8 +197,8 @@ impl<'a> BindEnvironment<'a> {
             system: &system,
         };
         let bound = match self.rebuilt {
-            Some(relation) => context.rebind(parsed, relation)?,
-            None => eddyline_sql::bind(parsed, &context, hints)?,
+            Some(relation) => eddyline_planner::rebind(&context, parsed, relation)?,
+            None => eddyline_planner::bind(parsed, &context, hints)?,
         };
         // The current role may have been dropped or revoked. SET must still work, to leave it.
         if !bound.kind().changes_settings() {

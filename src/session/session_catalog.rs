@@ -192,7 +192,8 @@ impl SessionCatalog {
                 .filter(|known| known.basis == basis)
                 .map(|known| known.relation);
             if let Some(relation) = cached.or_else(|| {
-                eddyline_sql::with_current_names(relation, catalog, &self.database).map(Arc::new)
+                eddyline_planner::with_current_names(relation, catalog, &self.database)
+                    .map(Arc::new)
             }) {
                 shown.relations.insert(relation.id, relation.clone());
                 printed.insert(relation.id, PrintedDefinition { basis, relation });

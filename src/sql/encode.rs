@@ -16,7 +16,7 @@ use eddyline_types::sql_types::is_extended;
 use eddyline_types::value_text::TextColumn;
 
 /// An expression over the columns of `schema`, for a plan.
-pub(crate) fn encode_expr(expr: &Expr, schema: &DFSchema) -> Result<plan::Expr> {
+pub fn encode_expr(expr: &Expr, schema: &DFSchema) -> Result<plan::Expr> {
     crate::routines::check_absent(expr)?;
     let field = expr.to_field(schema).map_err(from_datafusion)?.1;
     Ok(plan::Expr {
@@ -28,12 +28,12 @@ pub(crate) fn encode_expr(expr: &Expr, schema: &DFSchema) -> Result<plan::Expr> 
 }
 
 /// Formats an expression as SQL.
-pub(crate) fn text(expr: &Expr) -> String {
+pub fn text(expr: &Expr) -> String {
     write(expr, 0)
 }
 
 /// A plan for display only, whose constants and casts read as SQL and not as Arrow's types.
-pub(crate) fn with_sql_constants(plan: LogicalPlan) -> Option<LogicalPlan> {
+pub fn with_sql_constants(plan: LogicalPlan) -> Option<LogicalPlan> {
     let is_typed = |part: &Expr| {
         matches!(part, Expr::Literal(..) | Expr::Cast(_)) || casts::as_cast(part).is_some()
     };

@@ -115,7 +115,7 @@ impl AggregateUDFImpl for RoutineAggregate {
     }
 }
 
-pub(crate) fn call(
+pub fn call(
     routine: Arc<Routine>,
     site: usize,
     runner: Option<RoutineRunner>,
@@ -124,18 +124,18 @@ pub(crate) fn call(
     ScalarUDF::from(RoutineFunction::new(routine, site, runner)).call(args)
 }
 
-pub(crate) fn aggregate(routine: Arc<Routine>, row: Expr) -> Expr {
+pub fn aggregate(routine: Arc<Routine>, row: Expr) -> Expr {
     AggregateUDF::from(RoutineAggregate(RoutineFunction::new(routine, 0, None))).call(vec![row])
 }
 
 /// The function and the arguments of a call.
-pub(crate) fn as_call(expr: &Expr) -> Option<(&Arc<Routine>, &[Expr])> {
+pub fn as_call(expr: &Expr) -> Option<(&Arc<Routine>, &[Expr])> {
     let Expr::ScalarFunction(call) = expr else { return None };
     Some((&call.func.inner().downcast_ref::<RoutineFunction>()?.routine, &call.args))
 }
 
 /// The same for [`aggregate`].
-pub(crate) fn as_aggregate(expr: &Expr) -> Option<(&Arc<Routine>, &Expr)> {
+pub fn as_aggregate(expr: &Expr) -> Option<(&Arc<Routine>, &Expr)> {
     match expr {
         Expr::Alias(alias) => as_aggregate(&alias.expr),
         Expr::AggregateFunction(call) => Some((
@@ -146,12 +146,12 @@ pub(crate) fn as_aggregate(expr: &Expr) -> Option<(&Arc<Routine>, &Expr)> {
     }
 }
 
-pub(crate) fn has_call(expr: &Expr) -> bool {
+pub fn has_call(expr: &Expr) -> bool {
     expr.has(|part| as_call(part).is_some())
 }
 
 /// Whether a plan or one of its subqueries calls a function that passes a test.
-pub(crate) fn plan_calls(plan: &LogicalPlan, test: impl Fn(&Routine) -> bool) -> bool {
+pub fn plan_calls(plan: &LogicalPlan, test: impl Fn(&Routine) -> bool) -> bool {
     let mut is_found = false;
     crate::bind::plans::visit_plan(plan, &mut |part| {
         is_found |= as_call(part)

@@ -66,7 +66,7 @@ def test_functions_outside_the_registry_are_documented(server):
     """The binder and the session keep no list of their functions, so this calls each
     string in their code that looks like one.
     """
-    folders = ["src/sql/bind", "src/system", "src/session/functions"]
+    folders = ["src/sql/bind", "src/planner", "src/system", "src/session/functions"]
     source = "".join(
         path.read_text("utf-8")
         for folder in folders

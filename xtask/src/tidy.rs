@@ -27,6 +27,7 @@ pub(crate) const LAYERS: &[(&str, u32)] = &[
     ("raft_meta", 4),
     ("actors", 6),
     ("serving", 4),
+    ("planner", 5),
     ("system", 5),
     ("login", 3),
     ("session", 7),
@@ -46,7 +47,7 @@ const HOMES: &[(&str, &[&str])] = &[
     ("actix-web", &["http"]),
     ("openraft", &["raft_meta"]),
     ("redb", &["raft_meta"]),
-    ("sqlparser", &["sql"]),
+    ("sqlparser", &["sql", "planner"]),
     ("bincode", &["protocol"]),
     ("prost", &["formats", "protocol", "rpc", "raft_meta", "udf"]),
     ("rquickjs", &["udf"]),
@@ -56,7 +57,7 @@ const HOMES: &[(&str, &[&str])] = &[
     ("reqwest", &["objects", "iceberg", "connect"]),
     ("mysql_async", &["connect"]),
     ("ring", &["connect", "login", "session"]),
-    ("datafusion", &["expr", "sql", "serving", "system", "operators"]),
+    ("datafusion", &["expr", "sql", "planner", "serving", "system", "operators"]),
     ("datafusion-proto", &["expr"]),
     ("metrics-exporter-prometheus", &["env"]),
 ];
@@ -182,10 +183,11 @@ fn source_rules(root: &Path, file: &Path, found: &mut Vec<String>) -> Result<()>
     }
     // There is one SQL front end. DataFusion can re-export the parser, so checking the manifests is
     // not enough.
-    let knows_sql = name.starts_with("src/sql/") || !name.starts_with("src/");
+    let is_front_end = name.starts_with("src/sql/") || name.starts_with("src/planner/");
+    let knows_sql = is_front_end || !name.starts_with("src/");
     for way in ["sqlparser::", "datafusion::sql::"] {
         if !knows_sql && text.contains(way) {
-            found.push(format!("{name}: {way} outside of src/sql"));
+            found.push(format!("{name}: {way} outside of src/sql and src/planner"));
         }
     }
     let may_be_unsafe = file.file_stem().is_some_and(|s| s.to_string_lossy().contains("unsafe"));

@@ -1,5 +1,9 @@
 //! The objects that files define, found by a dry run of their statements.
 
+use eddyline_planner::deploy::{
+    ApplyRequest, DefinedName, DefinitionReader, FileStatement, ObjectDefinition, StatementRole,
+    check_variables,
+};
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::role::ROOT;
 use eddyline_protocol::staging::StagingOwner;
@@ -8,10 +12,6 @@ use eddyline_serving::CancelToken;
 use eddyline_session::outcome::Notice;
 use eddyline_session::run::run_text;
 use eddyline_session::session::Session;
-use eddyline_sql::deploy::{
-    ApplyRequest, DefinedName, DefinitionReader, FileStatement, ObjectDefinition, StatementRole,
-    check_variables,
-};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -87,7 +87,7 @@ pub(super) async fn read_files(
     for file in request.files.keys() {
         let mut room = session.account.charge();
         for statement in eddyline_env::spawn::heavy(true, || {
-            request.statements(file, |bytes| room.resize(bytes))
+            eddyline_planner::deploy::file_statements(request, file, |bytes| room.resize(bytes))
         })? {
             let scoped = ScopedStatement { statement, settings: session.variables.all().clone() };
             if scoped.statement.role != StatementRole::Setting {

@@ -9,11 +9,11 @@ mod reconcile;
 
 use crate::output::CommandOutput;
 use desired::{DesiredObjects, ScopedStatement};
+use eddyline_planner::deploy::{ApplyRequest, DefinitionReader, StatementRole};
 use eddyline_serving::CancelToken;
 use eddyline_session::run::run_text;
 use eddyline_session::session::Session;
 use eddyline_session::write::commit;
-use eddyline_sql::deploy::{ApplyRequest, DefinitionReader, StatementRole};
 use eddyline_types::{Error, Result, SqlState};
 use reconcile::Reconciliation;
 

@@ -3,6 +3,11 @@
 use super::desired::{DesiredObject, DesiredObjects, ScopedStatement};
 use crate::output::CommandOutput;
 use crate::steps::replace::redefine_view;
+use eddyline_planner::deploy::{
+    DefinedName, DefinitionReader, MigrationPhase, MigrationStep, ObjectDefinition, StatementRole,
+    check_variables,
+};
+use eddyline_planner::rewire::irrecoverable_state;
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::{Catalog, LostState, Relation};
 use eddyline_serving::CancelToken;
@@ -10,11 +15,6 @@ use eddyline_session::outcome::Notice;
 use eddyline_session::replacement::{ObjectAction, ObjectEffect, Redefinition};
 use eddyline_session::run::run_text;
 use eddyline_session::session::Session;
-use eddyline_sql::deploy::{
-    DefinedName, DefinitionReader, MigrationPhase, MigrationStep, ObjectDefinition, StatementRole,
-    check_variables,
-};
-use eddyline_sql::rewire::irrecoverable_state;
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -80,7 +80,7 @@ pub(super) fn interim_plan(
     {
         stored.required |= column.is_required();
     }
-    eddyline_sql::replan_table(catalog, &table)
+    eddyline_planner::replan_table(catalog, &table)
 }
 
 /// The change that makes a table's job read the columns of this catalog, if a rollback or an
@@ -105,7 +105,7 @@ pub(super) fn repair(catalog: &Catalog, id: ObjectId) -> Result<Option<CatalogCh
     {
         return Ok(None);
     }
-    let graph = Box::new(eddyline_sql::replan_table(catalog, table)?);
+    let graph = Box::new(eddyline_planner::replan_table(catalog, table)?);
     let mut numbered = graph.clone();
     let is_outdated = numbered.adopt_ids(job.id, &job.graph, |_| None)
         && numbered.fragments != job.graph.fragments;

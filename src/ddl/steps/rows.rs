@@ -250,7 +250,7 @@ impl DdlRun<'_> {
 
     pub(super) async fn create_index(&mut self, index: &Relation) -> Result<()> {
         let table = self.relation(index.depends_on.first().copied().unwrap_or_default())?;
-        self.create(&eddyline_sql::plan_index(index, &table)?).await?;
+        self.create(&eddyline_planner::plan_index(index, &table)?).await?;
         let created = self.session.catalog().find(&index.schema_name, &index.name).cloned();
         self.validate_unique(&created.ok_or_else(|| Error::internal("a new index is missing"))?)
             .await

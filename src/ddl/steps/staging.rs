@@ -206,7 +206,7 @@ pub(crate) async fn prepare_commit(session: &mut Session, cancel: &CancelToken) 
                     .any(|(field, column)| column.nullable && !field.is_nullable())
         };
         for index in catalog.indexes(table.id).filter(is_outdated) {
-            let new = run.build(&eddyline_sql::plan_index(index, table)?, None).await?;
+            let new = run.build(&eddyline_planner::plan_index(index, table)?, None).await?;
             run.session.view.push(CatalogChange::Supersede { pairs: vec![(index.id, new)] })?;
         }
         if run.session.transaction.changes().of(table.id).is_some() {

@@ -36,7 +36,7 @@ fn fits(data_type: &DataType, depth: usize, budget: &mut std::ops::Range<usize>)
 }
 
 /// An unnamed column of an anonymous composite type.
-pub(super) fn composite(fields: Vec<ColumnDef>) -> Result<ColumnDef> {
+pub fn composite(fields: Vec<ColumnDef>) -> Result<ColumnDef> {
     refuse(&[(fields.is_empty(), "a type without fields")])?;
     let data_type = DataType::Struct(
         fields.iter().map(|field| Field::new(&field.name, field.data_type.clone(), true)).collect(),
@@ -59,7 +59,7 @@ pub(super) fn composite(fields: Vec<ColumnDef>) -> Result<ColumnDef> {
 
 impl Binder<'_> {
     /// A nullable column of a type.
-    pub(super) fn declared_type(&self, name: &str, sql: &Sql) -> Result<ColumnDef> {
+    pub fn declared_type(&self, name: &str, sql: &Sql) -> Result<ColumnDef> {
         let column = self.type_at(sql, 0)?;
         let has_canonical_keys = eddyline_types::key::has_variants(&column.data_type);
         Ok(ColumnDef { name: name.to_owned(), has_canonical_keys, ..column })
@@ -201,11 +201,7 @@ impl Binder<'_> {
     }
 
     /// The SQL from which [`Binder::declared_type`] gives a type back, without text lengths.
-    pub(super) fn type_text(
-        &self,
-        data_type: &DataType,
-        declared: Option<&DeclaredType>,
-    ) -> String {
+    pub fn type_text(&self, data_type: &DataType, declared: Option<&DeclaredType>) -> String {
         let named = declared.and_then(|declared| self.context.catalog.relations.get(&declared.id?));
         match (data_type, map::parts(data_type), named) {
             (_, Some([key, value]), _) => {

@@ -10,23 +10,23 @@ use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{Ident, ObjectName, Spanned};
 use std::sync::Arc;
 
-pub(crate) const SYSTEM_SCHEMAS: [&str; 3] = ["pg_catalog", "information_schema", "eddy_catalog"];
+pub const SYSTEM_SCHEMAS: [&str; 3] = ["pg_catalog", "information_schema", "eddy_catalog"];
 
 /// Quotes an identifier for generated SQL.
-pub(super) fn quoted(name: &str) -> String {
+pub fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 /// A name with its optional schema.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct QualifiedName {
+pub struct QualifiedName {
     pub schema: Option<String>,
     pub name: String,
 }
 
 impl Binder<'_> {
     /// Schema and name of an object name; a database must be the session's.
-    pub(crate) fn qualified(&self, name: &ObjectName) -> Result<QualifiedName> {
+    pub fn qualified(&self, name: &ObjectName) -> Result<QualifiedName> {
         match path(name)?.as_slice() {
             [name] => Ok(QualifiedName { schema: None, name: name.clone() }),
             [schema, name] => {
@@ -53,7 +53,7 @@ impl Binder<'_> {
     }
 
     /// The user relation of a name.
-    pub(crate) fn find(&self, name: &QualifiedName) -> Option<&Arc<Relation>> {
+    pub fn find(&self, name: &QualifiedName) -> Option<&Arc<Relation>> {
         match &name.schema {
             Some(schema) => {
                 self.dependencies.find(self.context.catalog, self.schema_named(schema), &name.name)
@@ -66,7 +66,7 @@ impl Binder<'_> {
     }
 
     /// The relation of a name whose backfill is not complete.
-    pub(crate) fn find_backfilling(&self, name: &QualifiedName) -> Option<&Arc<Relation>> {
+    pub fn find_backfilling(&self, name: &QualifiedName) -> Option<&Arc<Relation>> {
         let catalog = self.context.catalog;
         let schemas = name
             .schema
@@ -79,7 +79,7 @@ impl Binder<'_> {
     }
 
     /// The user relation of a name, or the error that there is none, with the name's position.
-    pub(crate) fn relation(&self, name: &ObjectName) -> Result<Arc<Relation>> {
+    pub fn relation(&self, name: &ObjectName) -> Result<Arc<Relation>> {
         let qualified = self.qualified(name)?;
         match self.find(&qualified) {
             Some(relation) => {
@@ -95,7 +95,7 @@ impl Binder<'_> {
         }
     }
 
-    pub(crate) fn unknown_relation(&self, name: &QualifiedName) -> Error {
+    pub fn unknown_relation(&self, name: &QualifiedName) -> Error {
         if let Some(schema) = &name.schema {
             let known = SYSTEM_SCHEMAS.contains(&schema.as_str()) || self.schema_exists(schema);
             if !known {
@@ -133,9 +133,14 @@ impl Binder<'_> {
         }
     }
 
-    pub(crate) fn schema_exists(&self, schema: &str) -> bool {
+    pub fn schema_exists(&self, schema: &str) -> bool {
         schema == eddyline_protocol::catalog::DEFAULT_SCHEMA
             || self.context.catalog.schemas.iter().any(|s| s == schema)
+    }
+
+    /// Resolves the alias `pg_temp`.
+    pub fn schema_named<'s>(&'s self, schema: &'s str) -> &'s str {
+        if schema == ALIAS { self.context.temporary } else { schema }
     }
 
     /// Checks that the statement may read a relation, and records that it does.
@@ -229,7 +234,7 @@ impl Binder<'_> {
         Ok(())
     }
 
-    pub(super) fn system_table(&self, name: &QualifiedName) -> Option<Arc<dyn TableSource>> {
+    pub fn system_table(&self, name: &QualifiedName) -> Option<Arc<dyn TableSource>> {
         match &name.schema {
             Some(schema) if SYSTEM_SCHEMAS.contains(&schema.as_str()) => {
                 self.context.system.table(schema, &name.name)
@@ -269,7 +274,7 @@ impl Binder<'_> {
 }
 
 /// A name as PostgreSQL folds it.
-pub(crate) fn folded(name: &Ident) -> String {
+pub fn folded(name: &Ident) -> String {
     crate::parse::fold(&name.value, name.quote_style.is_some())
 }
 
@@ -279,3 +284,10 @@ pub(crate) fn path(name: &ObjectName) -> Result<Vec<String>> {
         name.0.iter().map(|part| part.as_ident().map(folded)).collect();
     parts.ok_or_else(|| Error::user(SqlState::SYNTAX_ERROR, format!("\"{name}\" is not a name")))
 }
+
+pub fn idents(name: &ObjectName) -> Vec<Ident> {
+    name.0.iter().filter_map(|part| part.as_ident().cloned()).collect()
+}
+
+/// The alias of the session's temporary schema.
+pub const ALIAS: &str = "pg_temp";

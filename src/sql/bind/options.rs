@@ -9,13 +9,13 @@ use std::time::Duration;
 
 const SECURITY_BARRIER: &str = "security_barrier";
 const SECURITY_INVOKER: &str = "security_invoker";
-pub(super) const SEARCH_PATH: &str = "search_path";
-pub(super) const INDEX_OWNER_IGNORED: &str =
+pub const SEARCH_PATH: &str = "search_path";
+pub const INDEX_OWNER_IGNORED: &str =
     "cannot change owner of index: change the owner of its table instead";
 
 /// A view's WITH options, except its time zone.
 #[derive(Default)]
-pub(crate) struct ViewOptions {
+pub struct ViewOptions {
     /// Its relations are read with the privileges of whoever reads the view.
     pub is_security_invoker: bool,
     /// Conditions of its readers see only the rows that it returns.

@@ -7,7 +7,7 @@ use sqlparser::ast::{Expr, Query, SelectItem, SetExpr};
 const MARK: char = '\u{1}';
 
 /// A column name without its uniqueness suffix.
-pub(crate) fn shown(name: &str) -> &str {
+pub fn shown(name: &str) -> &str {
     name.split(MARK).next().unwrap_or(name)
 }
 
@@ -154,6 +154,16 @@ fn distance(a: &str, b: &str) -> usize {
         rows.push(row);
     }
     rows[a.len()][b.len()]
+}
+
+/// The text of a plan without the marks of unique names.
+pub fn without_marks(text: &str) -> String {
+    let mut skipping = false;
+    let is_kept = |c: &char| {
+        skipping = *c == '\u{1}' || skipping && c.is_ascii_digit();
+        !skipping
+    };
+    text.chars().filter(is_kept).collect()
 }
 
 #[cfg(test)]

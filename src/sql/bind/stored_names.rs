@@ -10,10 +10,11 @@ use eddyline_protocol::{Catalog, Relation};
 use eddyline_types::identifier::quote_ident;
 use sqlparser::dialect::PostgreSqlDialect;
 use sqlparser::tokenizer::{Token, Tokenizer};
+use std::ops::Range;
 
 /// The inputs of the stored definition that is being bound.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct DependencyNames(pub Vec<BoundInput>);
+pub struct DependencyNames(pub Vec<BoundInput>);
 
 impl DependencyNames {
     pub fn of(relation: &Relation, catalog: &Catalog) -> Self {
@@ -63,7 +64,7 @@ impl DependencyNames {
     }
 
     /// Whether two search paths give some name different meanings.
-    pub(crate) fn differ(&self, written: &[String], stored: &[String]) -> bool {
+    pub fn differ(&self, written: &[String], stored: &[String]) -> bool {
         self.0.iter().any(|known| {
             let is_on_path = written.contains(&known.schema);
             is_on_path
@@ -74,7 +75,7 @@ impl DependencyNames {
 }
 
 /// The search path of a definition in a schema, given its option `search_path`.
-pub(crate) fn search_path(schema: &str, option: Option<&str>) -> Vec<String> {
+pub fn search_path(schema: &str, option: Option<&str>) -> Vec<String> {
     let Some(option) = option else { return vec![schema.to_owned(), DEFAULT_SCHEMA.to_owned()] };
     let tokens = Tokenizer::new(&PostgreSqlDialect {}, option).tokenize().unwrap_or_default();
     let name = |token: Token| {
@@ -88,8 +89,23 @@ pub(crate) fn search_path(schema: &str, option: Option<&str>) -> Vec<String> {
 }
 
 /// A search path as the value of that option.
-pub(crate) fn option_value(path: &[String]) -> String {
+pub fn option_value(path: &[String]) -> String {
     path.iter().map(|schema| quote_ident(schema)).collect::<Vec<_>>().join(", ")
+}
+
+/// Replaces a range of bytes.
+pub type TextEdit = (Range<usize>, String);
+
+/// Insertions at one place keep their order.
+pub fn edited(text: &str, mut edits: Vec<TextEdit>) -> Option<String> {
+    edits.sort_by_key(|(range, _)| (range.start, range.end));
+    let mut result = String::new();
+    let mut done = 0;
+    for (range, new) in edits {
+        result.extend([text.get(done..range.start)?, &new]);
+        done = range.end;
+    }
+    Some(result + text.get(done..)?)
 }
 
 #[cfg(test)]

@@ -1,18 +1,19 @@
 //! The built-in type that a type name in a statement means.
 
+use super::dml::parse_expr;
 use arrow::datatypes::DataType;
 use eddyline_protocol::TextLength;
 use eddyline_types::numeric::MAX_PRECISION;
 use eddyline_types::{Error, Result, SqlState, SqlType, vector};
 use sqlparser::ast::{
-    ArrayElemTypeDef, CharacterLength, DataType as Sql, ExactNumberInfo, TimezoneInfo,
+    self, ArrayElemTypeDef, CharacterLength, DataType as Sql, ExactNumberInfo, TimezoneInfo,
 };
 
 /// Characters at most, as in Postgres.
 const MAX_LENGTH: u64 = 10_485_760;
 
 /// The Arrow type of a built-in type. `Binder::declared_type` knows the others.
-pub(crate) fn arrow_type(sql: &Sql) -> Result<DataType> {
+pub fn arrow_type(sql: &Sql) -> Result<DataType> {
     builtin_type(sql)?.storage()
 }
 
@@ -199,4 +200,12 @@ fn decimal(info: &ExactNumberInfo) -> Result<SqlType> {
         ));
     }
     Ok(SqlType::Numeric(Some((precision as u16, scale as i16))))
+}
+
+/// The syntax of a type's name.
+pub fn parse_type(text: &str) -> Result<ast::DataType> {
+    match parse_expr(&format!("CAST(NULL AS {text})"))? {
+        ast::Expr::Cast { data_type, .. } => Ok(data_type),
+        other => Err(Error::internal(format!("{other} is no cast"))),
+    }
 }

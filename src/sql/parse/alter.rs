@@ -13,7 +13,7 @@ use sqlparser::tokenizer::Token;
 
 /// `ALTER TABLE [IF EXISTS] [ONLY] name action, ...`.
 #[derive(Clone, Debug)]
-pub(crate) struct AlterTree {
+pub struct AlterTree {
     /// A table or a source.
     pub kind: RelationKind,
     pub name: ObjectName,
@@ -23,7 +23,7 @@ pub(crate) struct AlterTree {
 
 /// What is done to one column or constraint.
 #[derive(Clone, Debug)]
-pub(crate) enum AlterAction {
+pub enum AlterAction {
     Add {
         column: Box<ColumnTree>,
         constraints: Vec<ConstraintTree>,

@@ -14,7 +14,7 @@ const LONG: usize = 4000;
 
 /// INSERT INTO name (columns) VALUES and constants only.
 #[derive(Clone, Debug)]
-pub(crate) struct BulkInsertTree {
+pub struct BulkInsertTree {
     pub name: ObjectName,
     pub columns: Vec<ObjectName>,
     /// OVERRIDING SYSTEM VALUE.
@@ -24,7 +24,7 @@ pub(crate) struct BulkInsertTree {
 
 /// Rows of constants as they are written.
 #[derive(Debug)]
-pub(crate) struct LiteralRows {
+pub struct LiteralRows {
     columns: Vec<LiteralColumn>,
     /// Where each row starts in the text, and where the first one does.
     starts: Vec<u32>,

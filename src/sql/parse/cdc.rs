@@ -7,7 +7,7 @@ use sqlparser::ast::ObjectName;
 
 /// A statement of change data capture.
 #[derive(Clone, Debug)]
-pub(crate) enum CdcTree {
+pub enum CdcTree {
     /// `IMPORT FOREIGN SCHEMA schema [LIMIT TO | EXCEPT (tables)] FROM SERVER source INTO schema`.
     Import {
         schema: String,

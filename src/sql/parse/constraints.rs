@@ -9,7 +9,7 @@ use sqlparser::tokenizer::Token;
 
 /// `[CONSTRAINT name] kind [DEFERRABLE ..] [NOT VALID]`.
 #[derive(Clone, Debug)]
-pub(crate) struct ConstraintTree {
+pub struct ConstraintTree {
     pub name: Option<String>,
     pub kind: ConstraintKind,
     /// None for a table's CHECK.
@@ -19,7 +19,7 @@ pub(crate) struct ConstraintTree {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum ConstraintKind {
+pub enum ConstraintKind {
     PrimaryKey,
     Unique { are_nulls_equal: bool, included: Vec<LocatedName> },
     Check(Box<ast::Expr>),
@@ -28,7 +28,7 @@ pub(crate) enum ConstraintKind {
 
 /// `REFERENCES table [(columns)] ..`.
 #[derive(Clone, Debug)]
-pub(crate) struct ReferencesTree {
+pub struct ReferencesTree {
     pub table: ObjectName,
     pub columns: Vec<LocatedName>,
     pub on_delete: ReferentialAction,

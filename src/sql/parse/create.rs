@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 /// CREATE SOURCE, TABLE or SINK.
 #[derive(Clone, Debug)]
-pub(crate) struct CreateTree {
+pub struct CreateTree {
     pub or_replace: bool,
     /// For a sink, as in [`CreateViewTree`].
     pub zone: Option<String>,
@@ -68,7 +68,7 @@ pub(crate) struct CreateTree {
 
 /// `LIKE table [INCLUDING ..]` among the columns.
 #[derive(Clone, Debug)]
-pub(crate) struct LikeTree {
+pub struct LikeTree {
     pub table: ObjectName,
     /// How many declared columns come before it.
     pub after: usize,
@@ -78,14 +78,14 @@ pub(crate) struct LikeTree {
 
 /// A name with its position in the text.
 #[derive(Clone, Debug)]
-pub(crate) struct LocatedName {
+pub struct LocatedName {
     pub name: String,
     pub position: u32,
 }
 
 /// A column definition.
 #[derive(Clone, Debug)]
-pub(crate) struct ColumnTree {
+pub struct ColumnTree {
     pub name: LocatedName,
     pub data_type: ast::DataType,
     pub not_null: bool,
@@ -97,7 +97,7 @@ pub(crate) struct ColumnTree {
 
 /// CREATE \[MATERIALIZED\] VIEW.
 #[derive(Clone, Debug)]
-pub(crate) struct CreateViewTree {
+pub struct CreateViewTree {
     pub has_no_data: bool,
     pub materialized: bool,
     pub temporary: bool,
@@ -118,7 +118,7 @@ pub(crate) struct CreateViewTree {
 
 /// COPY.
 #[derive(Clone, Debug)]
-pub(crate) struct CopyTree {
+pub struct CopyTree {
     pub source: CopySource,
     pub to: bool,
     /// The path or URL of a Parquet file to write.
@@ -127,7 +127,7 @@ pub(crate) struct CopyTree {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum CopySource {
+pub enum CopySource {
     Table { name: ObjectName, columns: Vec<LocatedName> },
     Query(Box<ast::Query>),
     Feed(Box<FeedTree>),

@@ -276,6 +276,6 @@ fn word(token: &TokenWithSpan) -> Option<String> {
 }
 
 /// Postgres' folding: unquoted names are lower case.
-pub(crate) fn fold(name: &str, quoted: bool) -> String {
+pub fn fold(name: &str, quoted: bool) -> String {
     if quoted { name.to_string() } else { name.to_lowercase() }
 }

@@ -5,7 +5,7 @@ use eddyline_types::Result;
 use sqlparser::tokenizer::Token;
 
 #[derive(Clone, Debug)]
-pub(crate) enum DatabaseTree {
+pub enum DatabaseTree {
     Create { name: String, owner: Option<String>, if_not_exists: bool },
     Drop { name: String, if_exists: bool, is_forced: bool },
 }

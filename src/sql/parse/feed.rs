@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 /// A parsed SUBSCRIBE or subscription cursor.
 #[derive(Clone, Debug)]
-pub(crate) struct FeedTree {
+pub struct FeedTree {
     pub name: ObjectName,
     pub begin: FeedBegin,
     pub has_progress: bool,
@@ -106,7 +106,7 @@ pub(super) fn parse_cursor(c: &mut TokenCursor<'_>, cursor: String) -> Result<St
 
 /// CREATE SUBSCRIPTION.
 #[derive(Clone, Debug)]
-pub(crate) struct SubscriptionTree {
+pub struct SubscriptionTree {
     pub name: ObjectName,
     pub if_not_exists: bool,
     pub of: ObjectName,

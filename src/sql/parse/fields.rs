@@ -26,7 +26,7 @@ pub(super) fn with_stars_named(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithS
 }
 
 /// The `row` of `(row).*`.
-pub(crate) fn spread(expr: &Expr) -> Option<&Expr> {
+pub fn spread(expr: &Expr) -> Option<&Expr> {
     match expr {
         Expr::CompoundFieldAccess { root, access_chain } => match access_chain.as_slice() {
             [AccessExpr::Dot(Expr::Identifier(name))] if name.value == ALL => Some(root),

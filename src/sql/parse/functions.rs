@@ -9,7 +9,7 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug)]
-pub(crate) struct FunctionTree {
+pub struct FunctionTree {
     pub or_replace: bool,
     pub if_not_exists: bool,
     pub is_aggregate: bool,

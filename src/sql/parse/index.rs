@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 /// `CREATE [UNIQUE] INDEX [CONCURRENTLY] [[IF NOT EXISTS] name] ON table [USING method] (keys)
 /// [INCLUDE (columns)] [WHERE condition]`.
 #[derive(Clone, Debug)]
-pub(crate) struct IndexTree {
+pub struct IndexTree {
     pub name: Option<String>,
     pub if_not_exists: bool,
     pub table: ObjectName,
@@ -31,7 +31,7 @@ pub(crate) struct IndexTree {
 
 /// `column | (expression) [class] [ASC | DESC] [NULLS FIRST | LAST]`.
 #[derive(Clone, Debug)]
-pub(crate) struct IndexKeyTree {
+pub struct IndexKeyTree {
     pub value: ast::Expr,
     pub position: u32,
     pub class: Option<String>,

@@ -24,7 +24,7 @@ mod functions;
 mod index;
 mod limits;
 mod locking;
-pub(crate) mod nested_types;
+pub mod nested_types;
 mod objects;
 mod options;
 mod privileges;
@@ -41,36 +41,38 @@ mod walk;
 mod weight;
 mod words;
 
-pub(crate) use alter::{AlterAction, AlterTree};
+pub use alter::{AlterAction, AlterTree};
 pub(crate) use bulk_insert::BulkInsertTree;
-pub(crate) use cdc::CdcTree;
+pub use cdc::CdcTree;
 pub(crate) use conflict_target::conflict_target;
-pub(crate) use constraints::{ConstraintKind, ConstraintTree, ReferencesTree};
-pub(crate) use create::{
-    ColumnTree, CopySource, CopyTree, CreateTree, CreateViewTree, LikeTree, LocatedName,
-};
-pub(crate) use cursor::{TokenCursor, fold};
-pub(crate) use database::DatabaseTree;
-pub(crate) use feed::{FeedTree, SubscriptionTree};
-pub(crate) use fields::spread;
-pub(crate) use functions::FunctionTree;
-pub(crate) use index::{IndexKeyTree, IndexTree};
+pub use constraints::{ConstraintKind, ConstraintTree, ReferencesTree};
+pub use create::{ColumnTree, CreateTree, CreateViewTree, LikeTree, LocatedName};
+pub(crate) use create::{CopySource, CopyTree};
+pub(crate) use cursor::TokenCursor;
+pub use cursor::fold;
+pub use database::DatabaseTree;
+pub(crate) use feed::FeedTree;
+pub use feed::SubscriptionTree;
+pub use fields::spread;
+pub use functions::FunctionTree;
+pub use index::{IndexKeyTree, IndexTree};
 pub use limits::{
     MAX_ARITHMETIC, MAX_COLUMNS, MAX_DEPTH, MAX_ITEMS, MAX_NESTING, MAX_RELATIONS,
     MAX_SET_OPERATIONS, MAX_TEXT,
 };
 pub(crate) use limits::{check_depth, too_deep};
-pub(crate) use objects::ObjectTree;
-pub(crate) use privileges::{GrantTargets, PrivilegeTree};
-pub(crate) use roles::{RoleClauses, RoleTree};
-pub(crate) use sequences::{SequenceColumn, SequenceOptions};
-pub(crate) use show::ShowTree;
-pub(crate) use text::TextPositions;
-pub(crate) use transaction::TransactionTree;
+pub use objects::ObjectTree;
+pub use privileges::{GrantTargets, PrivilegeTree};
+pub use roles::{RoleClauses, RoleTree};
+pub use sequences::{SequenceColumn, SequenceOptions};
+pub use show::ShowTree;
+pub use text::TextPositions;
+pub use transaction::TransactionTree;
 pub(crate) use using::JOIN_ALIAS;
-pub(crate) use walk::{has_query, walk, walk_mut};
+pub(crate) use walk::has_query;
+pub use walk::{walk, walk_mut};
 pub use weight::of_parsed as weight;
-pub(crate) use weight::of_text as weight_of_text;
+pub use weight::of_text as weight_of_text;
 pub(crate) use words::SqlWords;
 
 use crate::statement::{
@@ -87,7 +89,7 @@ const STACK_BYTES: usize = 256 << 20;
 
 /// A statement's tree.
 #[derive(Clone, Debug)]
-pub(crate) enum StatementTree {
+pub enum StatementTree {
     /// A statement parsed by sqlparser.
     Sql(Box<Statement>),
     /// CREATE SOURCE, TABLE, SINK.
@@ -168,7 +170,7 @@ pub(crate) enum StatementTree {
 
 impl StatementTree {
     /// The option `timezone` of a view or sink.
-    pub(crate) fn zone_option(&self) -> Option<&str> {
+    pub fn zone_option(&self) -> Option<&str> {
         match self {
             StatementTree::CreateView(view) => view.zone.as_deref(),
             StatementTree::Create(sink) => sink.zone.as_deref(),
@@ -188,14 +190,14 @@ impl StatementTree {
     }
 
     /// Whether the statement says EMIT ON WINDOW CLOSE.
-    pub(crate) fn emits_on_close(&self) -> bool {
+    pub fn emits_on_close(&self) -> bool {
         matches!(self, StatementTree::CreateView(view) if view.emits_on_close)
             || matches!(self, StatementTree::Create(sink) if sink.emits_on_close)
     }
 }
 
 /// Runs `f` on a stack that is large enough for [`MAX_DEPTH`].
-pub(crate) fn on_big_stack<T>(f: impl FnOnce() -> T) -> T {
+pub fn on_big_stack<T>(f: impl FnOnce() -> T) -> T {
     stacker::maybe_grow(128 << 20, STACK_BYTES, f)
 }
 

@@ -5,7 +5,7 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 /// Starts such a name and separates its parts: the keyword, then the names and types of the fields,
 /// or the key and value type.
-pub(crate) const SEPARATOR: char = '\u{4}';
+pub const SEPARATOR: char = '\u{4}';
 
 /// Whether the words before a position make it the place of a type. `opener` is the word before the
 /// enclosing parenthesis.

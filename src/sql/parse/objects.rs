@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 
 /// A statement about a catalog object.
 #[derive(Clone, Debug)]
-pub(crate) enum ObjectTree {
+pub enum ObjectTree {
     /// `CREATE SECRET name [WITH (backend = 'meta')] AS 'value'`; `ALTER SECRET name AS 'value'`.
     SetSecret {
         name: String,

@@ -9,7 +9,7 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 /// A statement that changes privileges, role membership or ownership.
 #[derive(Clone, Debug)]
-pub(crate) enum PrivilegeTree {
+pub enum PrivilegeTree {
     /// `GRANT privileges ON objects TO roles`, or REVOKE. `None` stands for ALL.
     Privileges {
         is_grant: bool,
@@ -35,7 +35,7 @@ pub(crate) enum PrivilegeTree {
 
 /// Objects as a statement names them.
 #[derive(Clone, Debug)]
-pub(crate) enum GrantTargets {
+pub enum GrantTargets {
     /// Relations other than functions; `None`: of any kind.
     Relations(Option<RelationKind>, Vec<ObjectName>),
     /// With their argument types, if given.

@@ -7,7 +7,7 @@ use sqlparser::tokenizer::Token;
 
 /// A statement about users.
 #[derive(Clone, Debug)]
-pub(crate) enum RoleTree {
+pub enum RoleTree {
     /// CREATE; with `replace` ALTER.
     Set { name: String, clauses: RoleClauses, replace: bool, if_not_exists: bool },
     /// DROP.
@@ -20,7 +20,7 @@ pub(crate) enum RoleTree {
 
 /// The options of CREATE ROLE and ALTER ROLE.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct RoleClauses {
+pub struct RoleClauses {
     pub password: Option<String>,
     pub valid_until: Option<String>,
     pub options: RoleOptions,

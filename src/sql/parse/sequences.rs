@@ -9,7 +9,7 @@ use sqlparser::tokenizer::Token;
 
 /// The options of a sequence. Omitted ones keep their default or previous value.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SequenceOptions {
+pub struct SequenceOptions {
     pub data_type: Option<ast::DataType>,
     pub increment: Option<i64>,
     /// `Some(None)`: NO MINVALUE.
@@ -28,7 +28,7 @@ pub(crate) struct SequenceOptions {
 
 /// A column whose default is the next number of a sequence of its own.
 #[derive(Clone, Debug)]
-pub(crate) struct SequenceColumn {
+pub struct SequenceColumn {
     /// `None`: SERIAL.
     pub identity: Option<IdentityGeneration>,
     pub options: SequenceOptions,

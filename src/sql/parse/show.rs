@@ -6,7 +6,7 @@ use eddyline_types::Result;
 use sqlparser::ast::ObjectName;
 
 #[derive(Clone, Debug)]
-pub(crate) enum ShowTree {
+pub enum ShowTree {
     /// SHOW TABLES, SOURCES, VIEWS, MATERIALIZED VIEWS, SINKS [FROM schema].
     Relations {
         kind: RelationKind,

@@ -1,6 +1,6 @@
 //! Positions in a text, and syntax errors that give them.
 
-use crate::bind::ddl::redaction::may_be_credential;
+use crate::redaction::may_be_credential;
 use eddyline_protocol::connector::options::REDACTED;
 use eddyline_types::{Error, SqlState};
 use sqlparser::parser::ParserError;
@@ -12,7 +12,7 @@ const STRIDE: usize = 64;
 
 /// Where lines start, to turn the parser's lines and columns into offsets.
 #[derive(Debug)]
-pub(crate) struct TextPositions {
+pub struct TextPositions {
     /// Per line: characters before it.
     lines: Vec<u32>,
     /// The byte offset of every [`STRIDE`]th character.
@@ -23,7 +23,7 @@ pub(crate) struct TextPositions {
 }
 
 impl TextPositions {
-    pub(crate) fn new(text: &str) -> Self {
+    pub fn new(text: &str) -> Self {
         let mut lines = vec![0];
         let mut chars = 0;
         for c in text.chars() {
@@ -38,7 +38,7 @@ impl TextPositions {
     }
 
     /// 1-based character position of a line and column.
-    pub(crate) fn of_location(&self, location: Location) -> u32 {
+    pub fn of_location(&self, location: Location) -> u32 {
         self.of_line_column(location.line, location.column)
     }
 
@@ -53,7 +53,7 @@ impl TextPositions {
     }
 
     /// Byte offset of a line and column.
-    pub(crate) fn byte_of(&self, location: Location) -> usize {
+    pub fn byte_of(&self, location: Location) -> usize {
         let before = self.of_line_column(location.line, location.column.max(1)) as usize - 1;
         let start = self.marks[before / STRIDE];
         self.text[start..]

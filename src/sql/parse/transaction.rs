@@ -8,7 +8,7 @@ use sqlparser::ast::ObjectName;
 use sqlparser::tokenizer::Token;
 
 #[derive(Clone, Debug)]
-pub(crate) enum TransactionTree {
+pub enum TransactionTree {
     /// A statement that needs no name resolution.
     Ready(TransactionStatement),
     Lock {

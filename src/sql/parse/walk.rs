@@ -5,14 +5,14 @@ use sqlparser::ast::{self, Visit, VisitMut, Visitor, VisitorMut};
 use std::ops::ControlFlow;
 
 /// Visits each node of a tree.
-pub(crate) fn walk<B>(tree: &impl Visit, visitor: &mut dyn Visitor<Break = B>) -> ControlFlow<B> {
+pub fn walk<B>(tree: &impl Visit, visitor: &mut dyn Visitor<Break = B>) -> ControlFlow<B> {
     let mut ending = BreakRecorder { visitor, result: None };
     let _ = tree.visit(&mut DynVisitor::<dyn Visitor<Break = ()>>(&mut ending));
     ending.result.map_or(ControlFlow::Continue(()), ControlFlow::Break)
 }
 
 /// The same for a visitor that changes the nodes.
-pub(crate) fn walk_mut<B>(
+pub fn walk_mut<B>(
     tree: &mut impl VisitMut,
     visitor: &mut dyn VisitorMut<Break = B>,
 ) -> ControlFlow<B> {

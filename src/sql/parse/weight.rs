@@ -18,7 +18,7 @@ pub fn of_parsed(parsed: &ParsedStatement) -> usize {
 }
 
 /// Bytes that parsing a text takes at most, roughly.
-pub(crate) fn of_text(text: &str) -> usize {
+pub fn of_text(text: &str) -> usize {
     4 * text.len() + PARSED * tokens(text)
 }
 

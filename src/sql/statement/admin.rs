@@ -2,9 +2,9 @@
 //! columns here, and one arm in the session.
 
 use super::StatementKind;
+use super::apply::ApplyRequest;
 use crate::bind::Binder;
 use crate::bind::privileges::{check_owner_if_exists, superuser_required};
-use crate::deploy::ApplyRequest;
 use crate::parse::TokenCursor;
 use eddyline_protocol::node::NodeAdminCommand;
 use eddyline_protocol::privileges::PrivilegeObject;

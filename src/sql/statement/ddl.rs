@@ -194,7 +194,7 @@ impl From<DdlStatement> for BoundStatement {
 
 impl BoundStatement {
     /// The steps of a DDL statement, for inclusion in another.
-    pub(crate) fn into_steps(self) -> Vec<DdlStep> {
+    pub fn into_steps(self) -> Vec<DdlStep> {
         match self {
             BoundStatement::CreateRelation(create) => vec![DdlStep::Create(create)],
             BoundStatement::Ddl(ddl) => ddl.steps,

@@ -2,7 +2,7 @@
 //! parser.
 
 use super::ParsedStatement;
-use crate::bind::ddl::like::parse_type;
+use crate::bind::types::parse_type;
 use crate::parse::{ColumnTree, LocatedName, StatementTree};
 use eddyline_types::{Error, Result};
 

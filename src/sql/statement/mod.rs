@@ -5,6 +5,7 @@
 //! graph use [`NEW_RELATION`] and local table numbers, which meta replaces.
 
 mod admin;
+pub mod apply;
 mod copy;
 mod ddl;
 mod discovery;
@@ -54,8 +55,8 @@ pub struct ParsedStatement {
     /// Characters before it in the whole text; error positions count from the start of the whole
     /// text.
     pub offset: u32,
-    pub(crate) tree: crate::parse::StatementTree,
-    pub(crate) positions: Arc<crate::parse::TextPositions>,
+    pub tree: crate::parse::StatementTree,
+    pub positions: Arc<crate::parse::TextPositions>,
 }
 
 impl ParsedStatement {

@@ -29,8 +29,9 @@ use eddyline_expr::walk::WalkTree;
 use eddyline_types::{Error, SqlState};
 use std::sync::Arc;
 
-pub(crate) use ranked::{below_projection, last_rank};
-pub(crate) use shared::SharedSubplan;
+pub use ranked::below_projection;
+pub(crate) use ranked::last_rank;
+pub use shared::SharedSubplan;
 
 /// Removes all subqueries from a plan. With `keep_constants`, uncorrelated scalar subqueries remain
 /// and are executed first.

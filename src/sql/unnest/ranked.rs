@@ -9,7 +9,7 @@ use eddyline_expr::casts;
 use std::sync::Arc;
 
 /// A LIMIT over a projection as a projection over a LIMIT: the order that decides is below.
-pub(crate) fn below_projection(limit: &Limit) -> DfResult<Option<LogicalPlan>> {
+pub fn below_projection(limit: &Limit) -> DfResult<Option<LogicalPlan>> {
     let LogicalPlan::Projection(p) = limit.input.as_ref() else { return Ok(None) };
     let limit = LogicalPlan::Limit(Limit { input: p.input.clone(), ..limit.clone() });
     Ok(Some(LogicalPlan::Projection(Projection::try_new_with_schema(

@@ -10,7 +10,7 @@ use std::sync::Arc;
 /// A leaf for the optimizer, which would otherwise change each copy in its own way. The stream
 /// planner builds it once.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Hash)]
-pub(crate) struct SharedSubplan(pub LogicalPlan);
+pub struct SharedSubplan(pub LogicalPlan);
 
 pub(super) fn is_volatile(plan: &LogicalPlan) -> bool {
     crate::routines::plan_calls(plan, |routine| {

@@ -2,6 +2,7 @@
 
 use eddyline_connect::{is_paused, offset_position};
 use eddyline_env::clock;
+use eddyline_planner::rewire::RewireObstacle;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::replacement::{AcceptedChanges, InputDifference};
 use eddyline_protocol::{
@@ -13,7 +14,6 @@ use eddyline_session::frontend::Frontend;
 use eddyline_session::outcome::Notice;
 use eddyline_session::session::Session;
 use eddyline_session::write::commit;
-use eddyline_sql::rewire::RewireObstacle;
 use eddyline_sql::statement::CreateRelation;
 use eddyline_store::ScanOptions;
 use eddyline_store::difference::TableDifference;

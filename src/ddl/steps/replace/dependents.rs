@@ -1,5 +1,8 @@
 //! Decides whether a dependent of a replaced relation keeps its job and its state.
 
+use eddyline_planner::rewire::{
+    InputRewirer, RewireObstacle, StoredInput, has_same_state, is_same_plan,
+};
 use eddyline_protocol::catalog::{BoundInput, CatalogChange};
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::replacement::InputDifference;
@@ -10,9 +13,6 @@ use eddyline_protocol::{
 use eddyline_session::prepared::BindEnvironment;
 use eddyline_session::session::Session;
 use eddyline_session::statement::SessionStatement;
-use eddyline_sql::rewire::{
-    InputRewirer, RewireObstacle, StoredInput, has_same_state, is_same_plan,
-};
 use eddyline_sql::statement::{
     BoundStatement, CreateRelation, DdlStep, NEW_RELATION, ReplaceRelations, ReplacementDefinition,
 };
@@ -50,7 +50,7 @@ pub(super) struct ReplacementCatalogs {
 impl ReplacementCatalogs {
     pub fn new(before: Arc<Catalog>, replace: &ReplaceRelations, is_autocommit: bool) -> Self {
         ReplacementCatalogs {
-            after: eddyline_sql::catalog_without(&before, &replace.relations),
+            after: eddyline_planner::catalog_without(&before, &replace.relations),
             loosened: Catalog::clone(&before),
             before,
             successors: BTreeMap::new(),
@@ -472,7 +472,7 @@ pub(super) fn created(
     match binder.bind(statement)?.as_ref() {
         BoundStatement::CreateRelation(create) if !create.exists => Ok(create.as_ref().clone()),
         BoundStatement::Ddl(ddl) => match ddl.steps.as_slice() {
-            [DdlStep::Lock(table), DdlStep::CreateIndex(index)] => eddyline_sql::plan_index(
+            [DdlStep::Lock(table), DdlStep::CreateIndex(index)] => eddyline_planner::plan_index(
                 index,
                 binder.catalog().relations.get(table).ok_or_else(unexpected)?,
             ),

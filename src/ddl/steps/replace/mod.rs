@@ -14,6 +14,7 @@ mod resend;
 use super::DdlRun;
 use crate::capture;
 use dependents::KeptRelation;
+use eddyline_planner::rewire::RewireObstacle;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::replacement::PendingReplacement;
 use eddyline_protocol::{LostState, Relation};
@@ -22,7 +23,6 @@ use eddyline_session::outcome::{Notice, StatementOutcome};
 use eddyline_session::replacement::ObjectEffect;
 use eddyline_session::session::Session;
 use eddyline_session::write::constraints;
-use eddyline_sql::rewire::RewireObstacle;
 use eddyline_sql::statement::{DdlStatement, DdlStep, ReplaceRelations, ReplacementDefinition};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use plan::{

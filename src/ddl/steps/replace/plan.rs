@@ -8,6 +8,7 @@
 use super::dependents::{self, KeptRelation, ReplacementCatalogs, created};
 use super::{catch_up, resend};
 use crate::steps::create::new_relation;
+use eddyline_planner::rewire::{RewireObstacle, irrecoverable_state};
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::staging::StagingOwner;
 use eddyline_protocol::{Catalog, LostState, Relation, RelationKind};
@@ -18,7 +19,6 @@ use eddyline_session::prepared::BindEnvironment;
 use eddyline_session::replacement::{ObjectAction, ObjectEffect};
 use eddyline_session::session::Session;
 use eddyline_session::statement::SessionStatement;
-use eddyline_sql::rewire::{RewireObstacle, irrecoverable_state};
 use eddyline_sql::statement::{
     CreateRelation, ParsedStatement, ReplaceRelations, ReplacementDefinition,
 };

@@ -1,20 +1,19 @@
 //! Binds a long INSERT of constants directly to a record batch.
 
-use super::copy;
-use crate::bind::ddl::sequences;
-use crate::bind::{Binder, dml};
-use crate::parse::BulkInsertTree;
+use super::{copy, numbering};
+use crate::bind::{Binder, dml, privileges};
+use crate::parse::{BulkInsertTree, StatementTree};
 use crate::statement::{BoundStatement, CopyOptions, ParsedStatement};
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::datatypes::{Field, Schema};
-use eddyline_types::Result;
+use eddyline_types::{Error, Result};
 use std::sync::Arc;
 
-pub(crate) fn bind_rows(binder: &Binder<'_>, tree: &BulkInsertTree) -> Result<BoundStatement> {
+pub fn bind_rows(binder: &Binder<'_>, tree: &BulkInsertTree) -> Result<BoundStatement> {
     let relation = binder.target(&tree.name, "insert into")?;
     let (listed, mut targets) = dml::insert_targets(binder, &relation, &tree.columns)?;
     if !tree.overriding {
-        sequences::check_generated_always(&relation, &targets)?;
+        numbering::check_generated_always(&relation, &targets)?;
     }
     let width = tree.rows.width();
     dml::check_width(width, targets.len(), listed)?;
@@ -50,7 +49,13 @@ pub(crate) fn bind_rows(binder: &Binder<'_>, tree: &BulkInsertTree) -> Result<Bo
 /// cost planning all rows.
 fn planned(binder: &Binder<'_>, tree: &BulkInsertTree, row: usize) -> Result<BoundStatement> {
     let bind = |parsed: &ParsedStatement| {
-        Binder::new(parsed, &binder.context, &binder.types, false).bind()
+        let StatementTree::Sql(insert) = &parsed.tree else {
+            return Err(Error::internal("an INSERT was expected"));
+        };
+        let binder = Binder::new(parsed, &binder.context, &binder.types, false);
+        let bound = super::bind_modifying(&binder, insert)?;
+        privileges::check(&binder, &bound)?;
+        Ok(bound)
     };
     bind(&tree.one(binder.parsed, row)?)?;
     bind(&tree.planned(binder.parsed)?)

@@ -1,18 +1,16 @@
 //! The target table of DML, and the values of omitted columns.
 
-use crate::bind::ddl::references;
-use crate::bind::ddl::sequences;
+use super::numbering;
+use crate::bind::column_values::evaluate_once;
 use crate::bind::expr::{TypedExpr, null};
 use crate::bind::query::scope::{FromItem, NameScope, ScopeColumn};
 use crate::bind::query::{QueryBinder, RowOrder, plans, refuse};
-use crate::bind::{Binder, output};
-use crate::stream::table::evaluate_once;
+use crate::bind::{Binder, output, references};
 use datafusion::common::DFSchema;
 use datafusion::logical_expr::{EmptyRelation, Expr, LogicalPlan};
-use eddyline_protocol::StoredExpr;
 use eddyline_protocol::catalog::DEFAULT_SCHEMA;
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
-use eddyline_protocol::{ColumnDef, Relation, RelationKind};
+use eddyline_protocol::{ColumnDef, Relation, RelationKind, StoredExpr};
 use eddyline_types::nested::has_leaf;
 use eddyline_types::sql_types::TIMETZ;
 use eddyline_types::value_text::TextColumn;
@@ -22,7 +20,7 @@ use std::sync::Arc;
 
 impl Binder<'_> {
     /// The table that a statement changes.
-    pub(crate) fn target(&self, name: &ObjectName, verb: &str) -> Result<Arc<Relation>> {
+    pub fn target(&self, name: &ObjectName, verb: &str) -> Result<Arc<Relation>> {
         let relation = self.relation(name)?;
         let hint = match relation.kind() {
             RelationKind::Table
@@ -81,7 +79,7 @@ impl Binder<'_> {
 
     /// Binds an expression outside a query, over the columns of a schema, as a value of `column` if
     /// one is given.
-    pub(crate) fn standalone(
+    pub fn standalone(
         &self,
         expr: &ast::Expr,
         schema: &DFSchema,
@@ -139,7 +137,7 @@ pub(crate) fn default_expr(
 
 /// Checks a DEFAULT, and returns the text to store. A constant local time gets the offset of this
 /// session, and not that of each writer.
-pub(crate) fn default_text(
+pub fn default_text(
     binder: &Binder<'_>,
     default: &ast::Expr,
     column: &ColumnDef,
@@ -175,7 +173,7 @@ pub(crate) fn default_text(
 }
 
 /// The default of a column of an existing table, NULL if it has none.
-pub(crate) fn stored_default(binder: &Binder<'_>, column: &ColumnDef) -> Result<Expr> {
+pub fn stored_default(binder: &Binder<'_>, column: &ColumnDef) -> Result<Expr> {
     match column.effective_default() {
         Some(text) => default_expr(binder, &parse_expr(text)?, column),
         None => null(&column.data_type),
@@ -207,7 +205,7 @@ pub(crate) fn omitted_column_value(
         reads_sequences(binder, relation)
             && binder.context.catalog.has_privilege(binder.context.user, Privilege::Usage, &object)
     };
-    match sequences::of_default(binder, column)?.filter(|sequence| is_alone && !is_read(sequence)) {
+    match numbering::of_default(binder, column)?.filter(|sequence| is_alone && !is_read(sequence)) {
         Some(sequence) => {
             numbered.push((place, sequence.id));
             null(&column.data_type)
@@ -217,7 +215,7 @@ pub(crate) fn omitted_column_value(
 }
 
 /// Parses an expression stored in the catalog.
-pub(crate) fn parse_expr(text: &str) -> Result<ast::Expr> {
+pub fn parse_expr(text: &str) -> Result<ast::Expr> {
     let parsed = crate::parse::parse(&format!("SELECT {text}"))?
         .pop()
         .ok_or_else(|| Error::internal("an empty expression"))?;
@@ -269,7 +267,7 @@ pub(crate) fn settable(
 }
 
 /// The position of a visible column.
-pub(crate) fn visible_column(relation: &Relation, name: &str) -> Result<usize> {
+pub fn visible_column(relation: &Relation, name: &str) -> Result<usize> {
     let Some(position) = relation.columns.iter().position(|c| c.name == name && !c.hidden) else {
         let error = Error::user(
             SqlState::UNDEFINED_COLUMN,
@@ -288,7 +286,7 @@ pub(crate) fn visible_column(relation: &Relation, name: &str) -> Result<usize> {
 }
 
 /// The position of a visible column that is not generated.
-pub(crate) fn column_position(relation: &Relation, name: &str) -> Result<usize> {
+pub fn column_position(relation: &Relation, name: &str) -> Result<usize> {
     let position = visible_column(relation, name)?;
     if relation.columns[position].generated.is_some() {
         return Err(Error::user(

@@ -1,8 +1,8 @@
 //! COPY FROM and COPY TO.
 
-use crate::bind::ddl::sequences;
+use super::numbering;
 use crate::bind::names::quoted;
-use crate::bind::{Binder, dml, query};
+use crate::bind::{Binder, connections, dml, query};
 use crate::encode::encode_expr;
 use crate::parse::{CopySource, CopyTree};
 use crate::statement::{BoundStatement, CopyIn, CopyOptions, FeedDestination};
@@ -14,8 +14,8 @@ use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast;
 use std::collections::BTreeMap;
 
-pub(crate) fn bind_copy(binder: &Binder<'_>, tree: &CopyTree) -> Result<BoundStatement> {
-    crate::bind::ddl::objects::check_secrets(
+pub fn bind_copy(binder: &Binder<'_>, tree: &CopyTree) -> Result<BoundStatement> {
+    connections::check_secrets(
         binder,
         &tree.file.iter().map(|path| ("path".to_owned(), path.clone())).collect(),
     )?;
@@ -102,7 +102,7 @@ pub(crate) fn rows_into(
         let as_sent = Expr::Column(Column::new_unqualified(&column.name));
         let value = if targets.contains(&position) {
             as_sent
-        } else if let Some(sequence) = sequences::of_default(binder, column)? {
+        } else if let Some(sequence) = numbering::of_default(binder, column)? {
             numbered.push((position, sequence.id));
             as_sent
         } else {

@@ -2,9 +2,9 @@
 //! it than to run it.
 
 use crate::bind::query::lookup;
+use crate::bind::query::plans::is_now;
 use crate::encode::encode_expr;
 use crate::statement::FastPathRows;
-use crate::stream::time::monotone::is_now;
 use arrow::datatypes::{DataType, Field, Schema, TimeUnit};
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema};

@@ -1,9 +1,8 @@
 //! INSERT.
 
-use super::TableModification;
-use super::add_generated;
 use super::columns::{check_width, insert_targets, is_default, is_generated, omitted_column_value};
-use crate::bind::ddl::sequences::check_generated_always;
+use super::numbering::check_generated_always;
+use super::{TableModification, add_generated};
 use crate::bind::expr::TypedExpr;
 use crate::bind::names::folded;
 use crate::bind::query::scope::{FromItem, ScopeColumn};

@@ -1,21 +1,19 @@
 //! Expressions and plans over the stored rows of one table, for DDL.
 
-use super::TableModification;
-use super::add_generated;
 use super::columns::stored_default;
 use super::update::refuse_append_only;
-use crate::bind::Binder;
+use super::{TableModification, add_generated};
 use crate::bind::query::scope::FromItem;
 use crate::bind::query::{QueryBinder, plans, refuse};
+use crate::bind::{Binder, immutability};
 use crate::encode::encode_expr;
 use crate::parse::walk_mut;
 use crate::statement::{DmlKind, DmlStatement, TableLoad};
 use datafusion::logical_expr::{Case, Expr};
 use eddyline_expr::processing_time::PROCTIME;
 use eddyline_expr::walk::WalkTree;
-use eddyline_protocol::StoredExpr;
 use eddyline_protocol::constraint::RowExpr;
-use eddyline_protocol::{ColumnDef, Relation};
+use eddyline_protocol::{ColumnDef, Relation, StoredExpr};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, VisitorMut};
 use std::collections::BTreeMap;
@@ -37,7 +35,7 @@ impl QueryBinder<'_> {
     }
 }
 
-pub(crate) fn without_parentheses(mut expr: &ast::Expr) -> &ast::Expr {
+pub fn without_parentheses(mut expr: &ast::Expr) -> &ast::Expr {
     while let ast::Expr::Nested(inner) = expr {
         expr = inner;
     }
@@ -87,7 +85,7 @@ fn row_expr(
         plans::has_subquery(&expr) || !parameters.is_empty(),
         "a subquery or parameter in a constraint or index",
     )])?;
-    if condition != Some("CHECK") && crate::stream::check_immutable(&expr).is_err() {
+    if condition != Some("CHECK") && immutability::check_generated(&expr).is_err() {
         return Err(Error::user(
             SqlState::INVALID_OBJECT_DEFINITION,
             "functions in an index must be marked IMMUTABLE",
@@ -107,7 +105,7 @@ fn row_expr(
 }
 
 /// The condition of a CHECK, or the WHERE of an index.
-pub(crate) fn row_condition(
+pub fn row_condition(
     binder: &Binder<'_>,
     table: &Relation,
     written: &ast::Expr,
@@ -117,11 +115,7 @@ pub(crate) fn row_condition(
 }
 
 /// The key of an expression index. Its text has parentheses unless it is a function call.
-pub(crate) fn index_expr(
-    binder: &Binder<'_>,
-    table: &Relation,
-    written: &ast::Expr,
-) -> Result<RowExpr> {
+pub fn index_expr(binder: &Binder<'_>, table: &Relation, written: &ast::Expr) -> Result<RowExpr> {
     let expr = row_expr(binder, table, written, None)?;
     Ok(if matches!(without_parentheses(written), ast::Expr::Function(_)) {
         expr
@@ -131,7 +125,7 @@ pub(crate) fn index_expr(
 }
 
 /// `DELETE FROM table`.
-pub(crate) fn delete_all(binder: &Binder<'_>, table: &Arc<Relation>) -> Result<DmlStatement> {
+pub fn delete_all(binder: &Binder<'_>, table: &Arc<Relation>) -> Result<DmlStatement> {
     refuse_append_only(table, "TRUNCATE")?;
     let (plan, _) = binder.infer(|binder| Ok(binder.enter_table(table, "DELETE")?.plan))?;
     let values = plans::columns(&plan);
@@ -139,7 +133,7 @@ pub(crate) fn delete_all(binder: &Binder<'_>, table: &Arc<Relation>) -> Result<D
 }
 
 /// The UPDATE that gives the columns from `first_new` on their defaults and generated values.
-pub(crate) fn fill_new_columns(
+pub fn fill_new_columns(
     binder: &Binder<'_>,
     table: &Arc<Relation>,
     first_new: usize,
@@ -178,7 +172,7 @@ pub(crate) fn fill_new_columns(
 
 /// The rows of a table, converted for a rewrite. `conversions` has the retyped columns, each with
 /// its USING.
-pub(crate) fn converted_rows(
+pub fn converted_rows(
     binder: &Binder<'_>,
     old: &Relation,
     new: &Arc<Relation>,

@@ -3,24 +3,23 @@
 //! MERGE, a data-modifying WITH query and a RETURNING list with subqueries or parameters are
 //! several steps over one snapshot. A later step scans the result of an earlier one.
 
-pub(super) mod bulk_insert;
+pub mod bulk_insert;
 mod columns;
 mod conflict;
-pub(super) mod copy;
+pub mod copy;
 mod fast_path;
 mod generated;
 mod insert;
 mod maintenance;
 mod merge;
+pub mod numbering;
 mod returning;
 mod update;
 
-pub(crate) use columns::{
-    check_width, column_position, default_text, insert_targets, parse_expr, stored_default,
-    visible_column,
-};
+pub(crate) use columns::{check_width, insert_targets};
+pub use columns::{column_position, default_text, parse_expr, stored_default, visible_column};
 pub(crate) use generated::add_generated;
-pub(crate) use maintenance::{
+pub use maintenance::{
     converted_rows, delete_all, fill_new_columns, index_expr, row_condition, without_parentheses,
 };
 
@@ -41,7 +40,7 @@ use sqlparser::ast::{Query, SetExpr, SetOperator, SetQuantifier, Statement};
 use std::sync::Arc;
 
 /// A change of one table, before the parameter types are final.
-pub(crate) struct TableModification {
+pub struct TableModification {
     relation: Arc<Relation>,
     kind: DmlKind,
     plan: LogicalPlan,
@@ -55,7 +54,7 @@ pub(crate) struct TableModification {
     others: Option<NameScope>,
 }
 
-pub(crate) enum PendingStep {
+pub enum PendingStep {
     Rows(LogicalPlan),
     Modify(Box<TableModification>),
 }
@@ -135,7 +134,7 @@ pub(super) fn modification_in(query: &Query) -> Option<&Statement> {
     }
 }
 
-pub(super) fn modifies(query: &Query) -> bool {
+pub fn modifies(query: &Query) -> bool {
     modification_in(query).is_some()
         || query
             .with
@@ -145,7 +144,7 @@ pub(super) fn modifies(query: &Query) -> bool {
 }
 
 /// Binds a statement that changes rows, or a query with one in its WITH clause.
-pub(super) fn bind_modifying(binder: &Binder<'_>, statement: &Statement) -> Result<BoundStatement> {
+pub fn bind_modifying(binder: &Binder<'_>, statement: &Statement) -> Result<BoundStatement> {
     let (with, main) = match statement {
         Statement::Query(query) => {
             modification_in(query).map_or((None, statement), |main| (query.with.as_ref(), main))

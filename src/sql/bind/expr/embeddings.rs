@@ -5,14 +5,14 @@
 mod conditions;
 mod subqueries;
 
-pub(crate) use conditions::{ModelCalls, replace_calls};
+pub use conditions::{ModelCalls, replace_calls};
 pub(crate) use subqueries::lift_calls;
 
 use super::calls::types_of;
 use super::literals::parameter;
 use super::value::{internal, null};
 use super::{TypedExpr, constant};
-use crate::bind::ddl::objects::with_connection;
+use crate::bind::connections::with_connection;
 use crate::bind::query::QueryBinder;
 use crate::statement::QueryEmbedding;
 use arrow::datatypes::DataType;
@@ -35,7 +35,7 @@ use eddyline_types::{Error, Result, SqlState};
 use std::sync::Arc;
 
 /// The options and the text of a call.
-pub(crate) fn as_call(expr: &Expr) -> Option<&[Expr; 2]> {
+pub fn as_call(expr: &Expr) -> Option<&[Expr; 2]> {
     match expr {
         Expr::ScalarFunction(call) if [EMBEDDING, BOUND_CHAT].contains(&call.name()) => {
             call.args.last_chunk()
@@ -45,7 +45,7 @@ pub(crate) fn as_call(expr: &Expr) -> Option<&[Expr; 2]> {
 }
 
 /// The options of a bound call, and its result type.
-pub(crate) fn endpoint_of(call: &Expr) -> Result<ConnectorSpec> {
+pub fn endpoint_of(call: &Expr) -> Result<ConnectorSpec> {
     let (columns, options) =
         match if let Expr::ScalarFunction(call) = call { call.args.as_slice() } else { &[] } {
             [options, _] => (Vec::new(), options),

@@ -11,7 +11,7 @@ use eddyline_expr::walk::WalkTree;
 pub(crate) type CallReplacer<'a> = dyn FnMut(Expr, &[Expr]) -> Result<Expr> + 'a;
 
 /// True if all conditions are. None is evaluated unless those before it are true.
-pub(crate) fn all_in_order(conditions: &[Expr]) -> Option<Expr> {
+pub fn all_in_order(conditions: &[Expr]) -> Option<Expr> {
     let nested = |inner: Expr, outer: Expr| {
         Expr::Case(Case::new(None, vec![(Box::new(outer), Box::new(inner))], None))
     };
@@ -19,7 +19,7 @@ pub(crate) fn all_in_order(conditions: &[Expr]) -> Option<Expr> {
 }
 
 /// Replaces the outermost parts of an expression that are targets.
-pub(crate) struct ConditionalRewrite<'a, 'r> {
+pub struct ConditionalRewrite<'a, 'r> {
     pub is_target: &'a dyn Fn(&Expr) -> bool,
     pub replace: &'a mut CallReplacer<'r>,
 }

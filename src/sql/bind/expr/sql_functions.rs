@@ -2,9 +2,9 @@
 //! arguments and nothing else of its caller.
 
 use super::{TypedExpr, when};
-use crate::bind::ddl::functions::body_of;
 use crate::bind::query::scope::FromItem;
 use crate::bind::query::{QueryBinder, RowOrder, RowSet, plans};
+use crate::bind::user_functions::body_of;
 use datafusion::common::JoinType;
 use datafusion::logical_expr::utils::conjunction;
 use datafusion::logical_expr::{Expr, Limit, LogicalPlan, lit};
@@ -18,7 +18,7 @@ const MAX_CALL_DEPTH: usize = 32;
 /// An argument with more operators than this is computed once instead of wherever the body uses it.
 const MAX_COPIED_NODES: usize = 16;
 
-pub(crate) struct FunctionFrame {
+pub struct FunctionFrame {
     name: String,
     arguments: Vec<(Option<String>, TypedExpr)>,
     /// The first level of the body. The arguments belong to the one before.

@@ -22,7 +22,7 @@ use std::sync::Arc;
 const MAX_NODES: usize = 200_000;
 
 #[derive(Clone)]
-pub(crate) struct TypedExpr {
+pub struct TypedExpr {
     pub expr: Expr,
     /// `Null` for a string literal, NULL or parameter that takes its type from its context.
     pub ty: DataType,
@@ -33,7 +33,7 @@ pub(crate) struct TypedExpr {
 
 /// What PostgreSQL knows about a value beyond its Arrow type.
 #[derive(Clone)]
-pub(crate) enum TypeDetail {
+pub enum TypeDetail {
     Plain,
     /// `char(n)`, held without its padding.
     Char(u32),
@@ -281,11 +281,11 @@ impl TypedExpr {
     }
 }
 
-pub(crate) fn null(ty: &DataType) -> Result<Expr> {
+pub fn null(ty: &DataType) -> Result<Expr> {
     ScalarValue::try_from(ty).map(lit).map_err(from_datafusion)
 }
 
-pub(crate) fn when(condition: Expr, then: Expr, otherwise: Option<Expr>) -> Expr {
+pub fn when(condition: Expr, then: Expr, otherwise: Option<Expr>) -> Expr {
     Expr::Case(Case::new(
         None,
         vec![(Box::new(condition), Box::new(then))],
@@ -294,7 +294,7 @@ pub(crate) fn when(condition: Expr, then: Expr, otherwise: Option<Expr>) -> Expr
 }
 
 /// Calls one of the binder's own functions with arguments of the right types.
-pub(crate) fn internal(name: &str, args: Vec<Expr>) -> Expr {
+pub fn internal(name: &str, args: Vec<Expr>) -> Expr {
     functions::find(name).expect("the binder's functions are registered").call(args)
 }
 
@@ -325,7 +325,7 @@ pub(crate) fn sort_key(value: TypedExpr, item: &OrderByExpr) -> Result<SortExpr>
 }
 
 /// The value of an expression that is the same in every execution.
-pub(crate) fn constant(expr: &Expr) -> Result<Option<ScalarValue>> {
+pub fn constant(expr: &Expr) -> Result<Option<ScalarValue>> {
     let varies = |part: &Expr| match part {
         Expr::ScalarFunction(call) => call.func.signature().volatility != Volatility::Immutable,
         Expr::Column(_) | Expr::OuterReferenceColumn(..) | Expr::Placeholder(_) => true,

@@ -5,9 +5,9 @@
 //! which sorts once and has an incremental operator.
 //! Any further condition over both sides makes it a join of which the first row is kept.
 
-use super::{QueryBinder, plans};
+use super::QueryBinder;
+use super::plans::{self, plain_column};
 use crate::bind::expr::null;
-use crate::stream::lower::plain_column;
 use datafusion::common::{Column, DFSchema, JoinType};
 use datafusion::logical_expr::expr::WindowFunction;
 use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};

@@ -10,7 +10,7 @@ use sqlparser::ast::{Expr, Query, SelectItem, SetExpr};
 use std::sync::Arc;
 
 /// Binds a statement that is a query.
-pub(crate) fn bind_query(binder: &Binder<'_>, query: &Query) -> Result<SelectQuery> {
+pub fn bind_query(binder: &Binder<'_>, query: &Query) -> Result<SelectQuery> {
     let mut bound = bind_select(binder, query)?;
     bound.query.output = with_names(query, &bound.query.output);
     Ok(bound)

@@ -26,7 +26,7 @@ use std::sync::Arc;
 /// Plan nodes of one common table expression, with the copies of those that it reads.
 const MAX_NODES: usize = 20_000;
 
-pub(crate) struct CommonTable {
+pub struct CommonTable {
     name: String,
     /// `None`: a data-modifying statement without RETURNING.
     rows: Option<RowSet>,

@@ -5,6 +5,7 @@ use super::scope::FromItem;
 use super::{QueryBinder, refuse};
 use crate::bind::expr::{TypeDetail, constant};
 use crate::bind::names::folded;
+use crate::bind::{connections, types};
 use arrow::datatypes::DataType;
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::connector::ICEBERG;
@@ -44,9 +45,7 @@ impl QueryBinder<'_> {
         let (system, mut columns) = (self.binder.context.system, spec.columns.clone());
         if columns.is_empty() {
             for (name, of) in system.file_columns(&spec)? {
-                columns.push(
-                    self.binder.declared_type(&name, &crate::bind::ddl::like::parse_type(&of)?)?,
-                );
+                columns.push(self.binder.declared_type(&name, &types::parse_type(&of)?)?);
             }
         }
         let mut rows = scan(&self.fresh(name).name, system.file_rows(&spec, &columns)?)?;
@@ -115,7 +114,7 @@ impl QueryBinder<'_> {
         }
         [&spec.options, &spec.encode_options]
             .into_iter()
-            .try_for_each(|given| crate::bind::ddl::objects::check_secrets(self.binder, given))?;
+            .try_for_each(|given| connections::check_secrets(self.binder, given))?;
         if spec.options.contains_key("path") { Ok(spec) } else { Err(usage()) }
     }
 }

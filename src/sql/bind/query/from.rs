@@ -6,9 +6,8 @@ use crate::bind::expr::{TypeDetail, TypedExpr};
 use crate::bind::names::{QualifiedName, folded};
 use crate::bind::options::ViewOptions;
 use crate::bind::utility::verify::DEFINITION;
-use crate::bind::{Binder, DependencyNames, stored_names};
+use crate::bind::{Binder, DependencyNames, column_values, stored_names};
 use crate::parse::StatementTree;
-use crate::stream::generated;
 use arrow::datatypes::DataType;
 use datafusion::common::TableReference;
 use datafusion::common::tree_node::Transformed;
@@ -32,7 +31,7 @@ const MAX_VIEW_DEPTH: usize = 64;
 /// The catalog's columns of types `int2vector` and `oidvector`.
 const VECTORS: [&str; 5] = ["indkey", "indclass", "indoption", "indcollation", "proargtypes"];
 
-pub(crate) fn scan(name: &str, source: Arc<dyn TableSource>) -> Result<RowSet> {
+pub fn scan(name: &str, source: Arc<dyn TableSource>) -> Result<RowSet> {
     let plan = LogicalPlanBuilder::scan(TableReference::bare(name), source, None)
         .and_then(|b| b.build())
         .map_err(from_datafusion)?;
@@ -301,14 +300,14 @@ impl QueryBinder<'_> {
         for (at, value) in
             values.iter_mut().filter(|(at, _)| source.columns[**at].generated.is_some())
         {
-            *value = generated::fitted(catalog, source, &source.columns[*at], value.clone())?;
+            *value = column_values::fitted(catalog, source, &source.columns[*at], value.clone())?;
         }
         let is_present = |column: &ColumnDef| {
             Some(values.get(&source.position_of(&column.name)?)?.clone().is_not_null())
         };
         let plan = plans::filter(
             read.plan,
-            generated::required_generated(source)
+            column_values::required_generated(source)
                 .into_iter()
                 .filter_map(is_present)
                 .reduce(Expr::and),

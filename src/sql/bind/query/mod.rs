@@ -7,7 +7,7 @@
 //! Reading order: this file, [`scope`], [`select`], [`from`], [`grouping`], then `bind::expr`.
 
 mod as_of;
-pub(super) mod client;
+pub mod client;
 mod ctes;
 pub(super) mod direct;
 pub(crate) mod files;
@@ -18,8 +18,8 @@ mod joins;
 mod limit;
 pub(super) mod lookup;
 pub(super) mod origin;
-pub(crate) mod plans;
-pub(super) mod scope;
+pub mod plans;
+pub mod scope;
 mod select;
 mod set_operations;
 mod snapshots;
@@ -28,8 +28,9 @@ mod table_functions;
 pub(crate) mod time_windows;
 mod traversal;
 
-pub(super) use from::scan;
-pub(crate) use statement::{PlannedQuery, bind_select, bind_text, locked_rows, parse_query};
+pub use from::scan;
+pub(crate) use statement::locked_rows;
+pub use statement::{PlannedQuery, bind_select, bind_text, parse_query};
 
 use super::expr::{FunctionFrame, TypeDetail, TypedExpr};
 use super::{Binder, output};
@@ -47,7 +48,7 @@ const MAX_NAMES: usize = 1_000_000;
 /// What binding learns about a whole statement. If something is learnt after it was needed, the
 /// statement is bound again.
 #[derive(Default)]
-pub(crate) struct StatementInference {
+pub struct StatementInference {
     /// Plan names given so far.
     pub names: usize,
     pub parameters: Vec<Option<DataType>>,
@@ -74,7 +75,7 @@ pub(crate) struct StatementInference {
 }
 
 /// Binds the queries and expressions of one statement.
-pub(crate) struct QueryBinder<'b> {
+pub struct QueryBinder<'b> {
     pub binder: &'b Binder<'b>,
     pub inference: &'b mut StatementInference,
     /// The enclosing queries, outermost first.
@@ -92,7 +93,7 @@ pub(crate) struct QueryBinder<'b> {
 
 /// Why rows have an order.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum OrderSource {
+pub enum OrderSource {
     #[default]
     None,
     /// A set-returning function or VALUES. The keys exist only with
@@ -109,14 +110,14 @@ pub(crate) enum OrderSource {
 /// The order of a query's rows. A plan keeps no order between operators, so whatever depends on it
 /// sorts by these keys.
 #[derive(Clone, Default)]
-pub(crate) struct RowOrder {
+pub struct RowOrder {
     pub keys: Vec<SortExpr>,
     pub source: OrderSource,
 }
 
 /// A bound query. The plan may have further columns, for the order.
 #[derive(Clone)]
-pub(crate) struct RowSet {
+pub struct RowSet {
     pub plan: LogicalPlan,
     pub columns: Vec<ScopeColumn>,
     pub order: RowOrder,
@@ -136,19 +137,19 @@ impl RowSet {
     }
 }
 
-pub(super) fn unsupported(construct: impl std::fmt::Display) -> Error {
+pub fn unsupported(construct: impl std::fmt::Display) -> Error {
     Error::unsupported(format!("{construct} is not supported"))
 }
 
 /// Refuses the first of these clauses that is present.
-pub(super) fn refuse(clauses: &[(bool, &str)]) -> Result<()> {
+pub fn refuse(clauses: &[(bool, &str)]) -> Result<()> {
     clauses.iter().find(|(present, _)| *present).map_or(Ok(()), |(_, name)| Err(unsupported(name)))
 }
 
 impl Binder<'_> {
     /// Runs `bind` until it learns nothing new. Also returns the parameter types; undetermined ones
     /// are text.
-    pub(super) fn infer<T>(
+    pub fn infer<T>(
         &self,
         bind: impl Fn(&mut QueryBinder<'_>) -> Result<T>,
     ) -> Result<(T, Vec<DataType>)> {

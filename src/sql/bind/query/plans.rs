@@ -2,18 +2,21 @@
 
 use crate::bind::output;
 use crate::ranks::rank;
+use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
-use datafusion::common::{Column, DFSchema, JoinConstraint, JoinType, NullEquality, UnnestOptions};
+use datafusion::common::{
+    Column, DFSchema, JoinConstraint, JoinType, NullEquality, ScalarValue, UnnestOptions,
+};
 use datafusion::logical_expr::{
-    Aggregate, EmptyRelation, Expr, Filter, Join, LogicalPlan, Projection, Sort, SortExpr,
-    Subquery, Union, Unnest, Window, lit,
+    Aggregate, EmptyRelation, Expr, Expr as Logical, Filter, Join, LogicalPlan, Projection, Sort,
+    SortExpr, Subquery, Union, Unnest, Window, lit,
 };
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::walk::WalkTree;
 use eddyline_types::Result;
 use std::sync::Arc;
 
-pub(crate) fn one_row() -> LogicalPlan {
+pub fn one_row() -> LogicalPlan {
     LogicalPlan::EmptyRelation(EmptyRelation {
         produce_one_row: true,
         schema: Arc::new(DFSchema::empty()),
@@ -40,7 +43,7 @@ pub(crate) fn has_at_most_one_row(plan: &LogicalPlan) -> bool {
     }
 }
 
-pub(crate) fn columns(plan: &LogicalPlan) -> Vec<Expr> {
+pub fn columns(plan: &LogicalPlan) -> Vec<Expr> {
     plan.schema().columns().into_iter().map(Expr::Column).collect()
 }
 
@@ -104,7 +107,7 @@ pub(crate) fn ranked(
 }
 
 /// The first row of each partition. `number` is an unused column name.
-pub(crate) fn first_rows(
+pub fn first_rows(
     plan: LogicalPlan,
     partition: Vec<Expr>,
     mut order: Vec<SortExpr>,
@@ -203,4 +206,31 @@ pub(crate) fn replace(expr: Expr, replacement: &dyn Fn(&Expr) -> Option<Expr>) -
     let replaced =
         expr.map_up(|part| Ok(replacement(&part).map_or(Transformed::no(part), Transformed::yes)));
     Ok(replaced.map_err(from_datafusion)?.data)
+}
+
+/// Whether an expression is `now()`.
+pub fn is_now(expr: &Logical) -> bool {
+    matches!(expr, Logical::ScalarFunction(call) if call.func.name() == "now")
+}
+
+/// A literal as the integer that it adds to a time: not months, whose length varies.
+pub fn fixed_length(value: &ScalarValue) -> Option<i64> {
+    match value {
+        ScalarValue::IntervalMonthDayNano(Some(span)) if span.months == 0 => {
+            i64::from(span.days).checked_mul(86_400_000_000)?.checked_add(span.nanoseconds / 1000)
+        }
+        _ if value.data_type().is_integer() => {
+            value.cast_to(&DataType::Int64).ok()?.try_into().ok()
+        }
+        _ => None,
+    }
+}
+
+/// The position of the column that an expression is.
+pub fn plain_column(expr: &Logical, schema: &DFSchema) -> Option<usize> {
+    match expr {
+        Logical::Column(c) => schema.index_of_column(c).ok(),
+        Logical::Alias(a) => plain_column(&a.expr, schema),
+        _ => None,
+    }
 }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// A column by its SQL name.
 #[derive(Clone)]
-pub(crate) struct ScopeColumn {
+pub struct ScopeColumn {
     pub name: String,
     pub column: Column,
     pub ty: DataType,
@@ -78,7 +78,7 @@ impl ScopeColumn {
 
 /// A named item of FROM.
 #[derive(Clone, Default)]
-pub(crate) struct RangeVariable {
+pub struct RangeVariable {
     pub name: String,
     /// Set for a relation without an alias.
     pub schema: Option<String>,
@@ -94,7 +94,7 @@ pub(crate) struct RangeVariable {
 }
 
 #[derive(Clone, Default)]
-pub(crate) struct NameScope {
+pub struct NameScope {
     pub tables: Vec<RangeVariable>,
     /// What `*` and unqualified names see.
     pub columns: Vec<ScopeColumn>,
@@ -107,7 +107,7 @@ impl NameScope {
 }
 
 /// A plan with the names of its tables and columns.
-pub(crate) struct FromItem {
+pub struct FromItem {
     pub plan: LogicalPlan,
     pub scope: NameScope,
     pub order: RowOrder,
@@ -121,7 +121,7 @@ impl FromItem {
 
 /// A call that a plan node of its own computes. Expressions refer to it by its column.
 #[derive(Clone)]
-pub(crate) struct HoistedCall {
+pub struct HoistedCall {
     pub kind: CallKind,
     pub expr: Expr,
     pub column: Column,
@@ -129,7 +129,7 @@ pub(crate) struct HoistedCall {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CallKind {
+pub enum CallKind {
     Aggregate,
     /// `GROUPING` of one expression.
     Grouping,
@@ -166,7 +166,7 @@ impl CallKind {
 }
 
 /// One query whose expressions are being bound.
-pub(crate) struct QueryLevel {
+pub struct QueryLevel {
     pub scope: NameScope,
     pub schema: DFSchemaRef,
     pub order: RowOrder,
@@ -234,7 +234,7 @@ impl QueryLevel {
 }
 
 /// What `*` stands for.
-pub(crate) fn shown(columns: &[ScopeColumn]) -> Vec<(String, TypedExpr)> {
+pub fn shown(columns: &[ScopeColumn]) -> Vec<(String, TypedExpr)> {
     columns
         .iter()
         .filter(|column| !column.hidden)

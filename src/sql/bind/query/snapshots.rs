@@ -3,6 +3,7 @@
 use super::QueryBinder;
 use super::from::scan;
 use super::scope::FromItem;
+use crate::bind::column_values;
 use crate::bind::names::QualifiedName;
 use arrow::array::AsArray;
 use arrow::datatypes::{DataType, Int64Type};
@@ -67,7 +68,7 @@ impl QueryBinder<'_> {
     /// milliseconds.
     pub(super) fn snapshot_option(&mut self, written: &ast::Expr) -> Result<(String, String)> {
         let moment = self.moment(written)?;
-        let value = crate::stream::table::evaluate_once(&moment.expr, Volatility::Stable)
+        let value = column_values::evaluate_once(&moment.expr, Volatility::Stable)
             .and_then(|value| arrow::compute::cast(&value, &DataType::Int64).ok());
         let value = value.and_then(|value| value.as_primitive::<Int64Type>().iter().next()?);
         let value = value.ok_or_else(|| {

@@ -16,7 +16,7 @@ use sqlparser::ast::{self, Query, SetExpr, Statement};
 use std::sync::Arc;
 
 /// A query with final types.
-pub(crate) struct PlannedQuery {
+pub struct PlannedQuery {
     /// Decorrelated, not yet optimized.
     pub plan: LogicalPlan,
     /// The same with its subqueries in place.
@@ -54,7 +54,7 @@ impl PlannedQuery {
 }
 
 impl Binder<'_> {
-    pub(crate) fn plan_query(&self, query: &Query) -> Result<PlannedQuery> {
+    pub fn plan_query(&self, query: &Query) -> Result<PlannedQuery> {
         let (rows, parameters) =
             self.infer(|binder| binder.query(query).and_then(|rows| binder.result(rows)))?;
         self.planned(rows, parameters)
@@ -94,7 +94,7 @@ impl Binder<'_> {
 }
 
 /// Parses a query from the catalog, or one that a statement is translated to.
-pub(crate) fn parse_query(sql: &str) -> Result<Box<Query>> {
+pub fn parse_query(sql: &str) -> Result<Box<Query>> {
     if let Some(StatementTree::Sql(statement)) = parse(sql)?.pop().map(|parsed| parsed.tree)
         && let Statement::Query(query) = *statement
     {
@@ -104,12 +104,12 @@ pub(crate) fn parse_query(sql: &str) -> Result<Box<Query>> {
 }
 
 /// Binds an internally generated query.
-pub(crate) fn bind_text(binder: &Binder<'_>, sql: &str) -> Result<SelectQuery> {
+pub fn bind_text(binder: &Binder<'_>, sql: &str) -> Result<SelectQuery> {
     bind_select(binder, parse_query(sql)?.as_ref())
 }
 
 /// Binds a user's query, with its fast path if it has one.
-pub(crate) fn bind_select(binder: &Binder<'_>, query: &Query) -> Result<SelectQuery> {
+pub fn bind_select(binder: &Binder<'_>, query: &Query) -> Result<SelectQuery> {
     let planned = binder.plan_query(query)?;
     let parameters = planned.parameters.clone();
     let (plan, embeddings) =

@@ -99,10 +99,8 @@ impl QueryBinder<'_> {
             .iter()
             .map(|span| self.expr(span).and_then(|span| self.convert(span, &interval)))
             .collect::<Result<Vec<_>>>()?;
-        let is_fixed = constant(&spans[sizes - 1].expr)?
-            .as_ref()
-            .and_then(crate::stream::time::monotone::fixed_length)
-            .is_some();
+        let is_fixed =
+            constant(&spans[sizes - 1].expr)?.as_ref().and_then(plans::fixed_length).is_some();
         let is_plain = zone.is_none() && spans.len() == sizes && is_fixed;
         if !is_plain {
             if spans.len() == sizes {
@@ -168,10 +166,8 @@ impl QueryBinder<'_> {
             }
         };
         let gap = self.expr(gap).and_then(|gap| self.convert(gap, &gap_type))?;
-        let gap = constant(&gap.expr)?
-            .as_ref()
-            .and_then(crate::stream::time::monotone::fixed_length)
-            .filter(|gap| *gap > 0);
+        let gap =
+            constant(&gap.expr)?.as_ref().and_then(plans::fixed_length).filter(|gap| *gap > 0);
         let wrong = || {
             Error::user(
                 SqlState::INVALID_PARAMETER_VALUE,

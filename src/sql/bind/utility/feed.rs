@@ -1,12 +1,10 @@
-//! SUBSCRIBE and CREATE SUBSCRIPTION: the relation and the columns of a change feed.
+//! SUBSCRIBE: the relation and the columns of a change feed.
 
 use crate::bind::Binder;
-use crate::parse::{FeedTree, SubscriptionTree};
-use crate::statement::{BoundStatement, CreateRelation, SubscribeStatement};
+use crate::parse::FeedTree;
+use crate::statement::{BoundStatement, SubscribeStatement};
 use arrow::array::AsArray;
 use arrow::datatypes::{DataType, Field, IntervalMonthDayNanoType, IntervalUnit, Schema};
-use eddyline_protocol::RelationBody;
-use eddyline_protocol::subscription::Subscription;
 use eddyline_protocol::{Relation, RelationKind};
 use eddyline_types::value_parse::parse_column;
 use eddyline_types::{Error, Result, SqlState};
@@ -14,11 +12,8 @@ use sqlparser::ast::{ObjectName, Spanned};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The default retention of a subscription.
-const RETENTION: Duration = Duration::from_secs(24 * 3600);
-
 /// A table or materialized view.
-fn followed(binder: &Binder<'_>, name: &ObjectName) -> Result<Arc<Relation>> {
+pub fn followed(binder: &Binder<'_>, name: &ObjectName) -> Result<Arc<Relation>> {
     let relation = binder.relation(name)?;
     if matches!(relation.kind(), RelationKind::Table | RelationKind::MaterializedView) {
         return Ok(relation);
@@ -29,7 +24,7 @@ fn followed(binder: &Binder<'_>, name: &ObjectName) -> Result<Arc<Relation>> {
     Err(error.with_position(binder.positions().of_location(name.span().start)))
 }
 
-pub(crate) fn bind_subscribe(binder: &Binder<'_>, tree: &FeedTree) -> Result<BoundStatement> {
+pub fn bind_subscribe(binder: &Binder<'_>, tree: &FeedTree) -> Result<BoundStatement> {
     let named = binder.relation(&tree.name)?;
     let subscription = named.subscription();
     if tree.is_subscription && subscription.is_none() {
@@ -74,42 +69,8 @@ pub(crate) fn bind_subscribe(binder: &Binder<'_>, tree: &FeedTree) -> Result<Bou
     })))
 }
 
-pub(crate) fn bind_subscription(
-    binder: &Binder<'_>,
-    tree: &SubscriptionTree,
-) -> Result<BoundStatement> {
-    let of = followed(binder, &tree.of)?;
-    let body = || {
-        let retention = tree
-            .options
-            .get("retention")
-            .map_or(Ok(RETENTION), |text| duration("retention", text))?;
-        let retention_ms = retention.as_millis() as u64;
-        Ok(RelationBody::Subscription(Subscription {
-            of: of.id,
-            retention_ms,
-            ..Subscription::default()
-        }))
-    };
-    let mut relation = match binder.new_named(&tree.name, body, tree.if_not_exists)? {
-        Ok(relation) => relation,
-        Err(existing) => return Ok(existing),
-    };
-    relation.depends_on = vec![of.id];
-    let if_not_exists = tree.if_not_exists;
-    let create = CreateRelation {
-        relation,
-        graph: None,
-        exists: false,
-        if_not_exists,
-        notices: Vec::new(),
-        sequences: Vec::new(),
-    };
-    Ok(BoundStatement::CreateRelation(Box::new(create)))
-}
-
 /// `1 day`, `1D`, `10s`.
-pub(crate) fn duration(option: &str, text: &str) -> Result<Duration> {
+pub fn duration(option: &str, text: &str) -> Result<Duration> {
     let wrong = || {
         Error::user(
             SqlState::INVALID_PARAMETER_VALUE,

@@ -1,7 +1,5 @@
-//! Statements about the session, the server and running jobs.
+//! Statements about the session and the server.
 
-pub(super) mod analyze;
-pub(super) mod feed;
-pub(super) mod session;
-pub(super) mod show;
-pub(super) mod verify;
+pub mod feed;
+pub mod session;
+pub mod verify;

@@ -2,7 +2,6 @@
 //! accepted or refused by name.
 
 use crate::bind::Binder;
-use crate::bind::ddl::{functions, schemas, truncate};
 use crate::parse::TransactionTree;
 use crate::statement::{
     BoundStatement, DiscardTarget, SavepointKind, TableLock, TransactionStatement,
@@ -14,10 +13,10 @@ use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::scalar::ScalarValue;
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_types::{Error, Result};
-use sqlparser::ast::{self, Ident, ObjectName, ObjectType, Set, Statement};
+use sqlparser::ast::{self, Ident, ObjectName, Set, Statement};
 use std::sync::Arc;
 
-pub(crate) fn bind_session(binder: &Binder<'_>, statement: &Statement) -> Result<BoundStatement> {
+pub fn bind_session(binder: &Binder<'_>, statement: &Statement) -> Result<BoundStatement> {
     let savepoint = |kind, name: &Ident| {
         Ok(BoundStatement::Transaction(TransactionStatement::Savepoint { kind, name: fold(name) }))
     };
@@ -35,12 +34,6 @@ pub(crate) fn bind_session(binder: &Binder<'_>, statement: &Statement) -> Result
         }
         Statement::Savepoint { name } => savepoint(SavepointKind::Set, name),
         Statement::ReleaseSavepoint { name } => savepoint(SavepointKind::Release, name),
-        Statement::CreateSchema { schema_name, if_not_exists, .. } => {
-            schemas::bind_create(binder, schema_name, *if_not_exists)
-        }
-        Statement::Drop { object_type: ObjectType::Schema, names, if_exists, cascade, .. } => {
-            schemas::bind_drop(binder, names, *if_exists, *cascade)
-        }
         Statement::Deallocate { name, .. } => {
             let name = if name.quote_style.is_none() && name.value.eq_ignore_ascii_case("all") {
                 None
@@ -53,12 +46,6 @@ pub(crate) fn bind_session(binder: &Binder<'_>, statement: &Statement) -> Result
             let values = parameters.iter().map(|p| constant(binder, p)).collect::<Result<_>>()?;
             Ok(BoundStatement::Execute { name: binder.qualified(name)?.name, values })
         }
-        Statement::CreateType { name, representation } => {
-            crate::bind::ddl::user_types::bind_create(binder, name, representation.as_ref())
-        }
-        Statement::AlterType(alter) => crate::bind::ddl::user_types::bind_alter(binder, alter),
-        Statement::CreateFunction(create) => functions::bind_create(binder, create),
-        Statement::DropFunction(drop) => functions::bind_drop(binder, drop),
         Statement::Discard { object_type } => Ok(match object_type {
             ast::DiscardObject::ALL => BoundStatement::Discard(DiscardTarget::All),
             ast::DiscardObject::TEMP => BoundStatement::Discard(DiscardTarget::Temporary),
@@ -67,7 +54,6 @@ pub(crate) fn bind_session(binder: &Binder<'_>, statement: &Statement) -> Result
             ast::DiscardObject::PLANS => BoundStatement::Nothing { tag: "DISCARD PLANS" },
         }),
         Statement::Analyze(_) => Ok(BoundStatement::Nothing { tag: "ANALYZE" }),
-        Statement::Truncate(statement) => truncate::bind(binder, statement),
         Statement::Vacuum(_) => Ok(BoundStatement::Nothing { tag: "VACUUM" }),
         other => Err(Error::unsupported(format!("{} is not supported", words(other)))),
     }
@@ -169,10 +155,7 @@ fn setting_text(expr: &ast::Expr) -> String {
     }
 }
 
-pub(crate) fn bind_transaction(
-    binder: &Binder<'_>,
-    tree: &TransactionTree,
-) -> Result<BoundStatement> {
+pub fn bind_transaction(binder: &Binder<'_>, tree: &TransactionTree) -> Result<BoundStatement> {
     let (names, mode, nowait) = match tree {
         TransactionTree::Ready(statement) => {
             return Ok(BoundStatement::Transaction(statement.clone()));
@@ -196,7 +179,7 @@ pub(crate) fn bind_transaction(
 }
 
 /// The value of an expression without columns.
-pub(crate) fn constant(binder: &Binder<'_>, expr: &ast::Expr) -> Result<ScalarValue> {
+pub fn constant(binder: &Binder<'_>, expr: &ast::Expr) -> Result<ScalarValue> {
     let schema = DFSchema::empty();
     let typed = binder.standalone(expr, &schema, None)?;
     let simplifier =

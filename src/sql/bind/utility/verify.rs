@@ -19,7 +19,7 @@ impl ParsedStatement {
 
 /// `difference` is `missing` for rows that the view lacks, `extra` for those that it should not
 /// have; then come the view's columns.
-pub(crate) fn bind_verify(binder: &Binder<'_>, name: &ObjectName) -> Result<BoundStatement> {
+pub fn bind_verify(binder: &Binder<'_>, name: &ObjectName) -> Result<BoundStatement> {
     let view = binder.relation(name)?;
     if view.kind() != RelationKind::MaterializedView {
         return Err(Error::user(

@@ -29,7 +29,7 @@ pub(super) fn plan_has_call(plan: &LogicalPlan) -> bool {
 
 /// Replaces the calls in an expression that is itself evaluated under some conditions. Conditions
 /// and texts have their own calls replaced.
-pub(crate) fn replace_calls(
+pub fn replace_calls(
     expr: Expr,
     conditions: &[Expr],
     replace: &mut CallReplacer<'_>,
@@ -48,7 +48,7 @@ pub(crate) fn replace_calls(
 
 /// The calls of a query or select list, each with the conditions of every place that uses it.
 #[derive(Default)]
-pub(crate) struct ModelCalls(Vec<(Expr, Vec<Vec<Expr>>)>);
+pub struct ModelCalls(Vec<(Expr, Vec<Vec<Expr>>)>);
 
 impl ModelCalls {
     /// The number of a call. Equal calls share one, unless the conditions read the result of a

@@ -1,0 +1,32 @@
+//! Statements that change the catalog.
+
+pub(super) mod alter;
+mod cdc;
+mod comments;
+mod constraints;
+pub(super) mod create;
+pub(super) mod create_as;
+pub(crate) mod current_names;
+pub(super) mod databases;
+pub mod deploy;
+pub(super) mod drop;
+mod function_callers;
+pub(super) mod functions;
+pub(super) mod grants;
+pub(super) mod index;
+pub(crate) mod index_methods;
+pub(crate) mod like;
+pub(super) mod objects;
+mod procedural;
+mod relocate;
+pub(super) mod rename;
+pub(super) mod replace;
+pub(super) mod roles;
+pub(super) mod schemas;
+pub(super) mod sequences;
+mod sinks;
+mod subscriptions;
+pub(super) mod temporary;
+mod time;
+pub(super) mod truncate;
+pub(super) mod user_types;

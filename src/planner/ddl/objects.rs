@@ -1,0 +1,275 @@
+//! Dispatches DDL on catalog objects, and binds secrets, connections and connector options.
+
+use super::grants::{alter_tag, bind_privileges};
+use super::subscriptions::bind_subscription;
+use super::{
+    alter, cdc, comments, functions, index, procedural, relocate, rename, roles, sequences, time,
+    user_types,
+};
+use eddyline_protocol::catalog::{CatalogChange, ConnectionDef};
+use eddyline_protocol::{ConnectorSpec, Relation, RelationKind};
+use eddyline_sql::bind::Binder;
+use eddyline_sql::bind::connections::check_secrets;
+use eddyline_sql::bind::names::quoted;
+use eddyline_sql::bind::query::bind_text;
+use eddyline_sql::parse::ObjectTree;
+use eddyline_sql::redaction::definition;
+use eddyline_sql::statement::{AlterConnector, BoundStatement, DdlStatement, ReplaySpec};
+use eddyline_types::{Error, Result, SqlState};
+use sqlparser::ast::ObjectName;
+use std::collections::BTreeMap;
+
+pub(crate) fn bind_object(binder: &Binder<'_>, tree: &ObjectTree) -> Result<BoundStatement> {
+    use ObjectTree as Tree;
+    match tree {
+        Tree::SetSecret { name, value, replace, if_not_exists } => Ok(BoundStatement::SetSecret {
+            name: name.clone(),
+            value: value.clone(),
+            replace: *replace,
+            if_not_exists: *if_not_exists,
+        }),
+        Tree::CreateConnection { name, options, if_not_exists } => {
+            create_connection(binder, name, options, *if_not_exists)
+        }
+        Tree::Drop { secret: true, name, if_exists } => {
+            change(CatalogChange::DropSecret(name.clone()), "DROP SECRET", *if_exists)
+        }
+        Tree::Drop { secret: false, name, if_exists } => {
+            change(CatalogChange::DropConnection(name.clone()), "DROP CONNECTION", *if_exists)
+        }
+        Tree::ConstraintComment { table, constraint, text } => {
+            comments::on_constraint(binder, table, constraint, text.as_deref())
+        }
+        Tree::Comment { kind, name, text } => {
+            comments::bind_comment(binder, *kind, name, text.as_deref())
+        }
+        Tree::CreateFunction(function) => procedural::bind_create(binder, function),
+        Tree::DropAggregate(drop) => functions::bind_drop(binder, drop),
+        Tree::CreateSequence { name, options, if_not_exists } => {
+            sequences::bind_create(binder, name, options, *if_not_exists)
+        }
+        Tree::AlterSequence { name, options, if_exists } => {
+            sequences::bind_alter(binder, name, options, *if_exists)
+        }
+        Tree::Refresh { name } => refresh(binder, name),
+        Tree::RefreshSchema { kind, name } => refresh_schema(binder, *kind, name),
+        Tree::Cdc(tree) => cdc::bind_statement(binder, tree),
+        Tree::Role(tree) => roles::bind_role(binder, tree),
+        Tree::Privileges(tree) => bind_privileges(binder, tree),
+        Tree::CreateSubscription(tree) => bind_subscription(binder, tree),
+        Tree::CreateIndex(tree) => index::bind_index(binder, tree),
+        Tree::AlterTable(tree) => alter::bind_alter(binder, tree),
+        Tree::Rename { name, new, if_exists } => rename::bind_rename(binder, name, new, *if_exists),
+        Tree::CreateDomain { name, column, constraints } => {
+            user_types::bind_domain(binder, name, column, constraints)
+        }
+        Tree::SetSchema { name, schema, if_exists } => {
+            relocate::bind_set_schema(binder, name, schema, *if_exists)
+        }
+        Tree::RenameSchema { name, new } => relocate::bind_rename_schema(binder, name, new),
+        Tree::Swap { name, other } => rename::bind_swap(binder, name, other),
+        Tree::Parallelism { kind, name, shards, if_exists } => {
+            set_parallelism(binder, *kind, name, *shards as u32, *if_exists)
+        }
+        Tree::BackfillRateLimit { name, rows_per_second } => {
+            set_backfill_rate_limit(binder, name, *rows_per_second)
+        }
+        Tree::Configure { kind, name, changes } => {
+            let rest = |rest: &_| configure(binder, *kind, name, rest);
+            alter::bind_options(binder, *kind, name, changes, rest)
+        }
+        Tree::Replay { is_late, from, into, condition } => {
+            let bind = if *is_late { time::replay_late_rows } else { replay };
+            bind(binder, from, into.as_ref().unwrap_or(from), condition.as_deref())
+        }
+    }
+}
+
+fn change(change: CatalogChange, tag: &str, is_lenient: bool) -> Result<BoundStatement> {
+    Ok(DdlStatement::of_change(tag, change, is_lenient).into())
+}
+
+fn create_connection(
+    binder: &Binder<'_>,
+    name: &str,
+    options: &BTreeMap<String, String>,
+    if_not_exists: bool,
+) -> Result<BoundStatement> {
+    check_secrets(binder, options)?;
+    let mut options = options.clone();
+    // RisingWave's `type` option is ignored: a connection here is a set of options for any
+    // connector.
+    options.remove("type");
+    let connection = ConnectionDef { options, owner: binder.context.user.to_owned() };
+    change(
+        CatalogChange::CreateConnection(name.to_owned(), connection),
+        "CREATE CONNECTION",
+        if_not_exists,
+    )
+}
+
+fn refresh(binder: &Binder<'_>, name: &ObjectName) -> Result<BoundStatement> {
+    match binder.relation(name)?.as_ref() {
+        view if view.kind() == RelationKind::MaterializedView => {
+            Ok(BoundStatement::Nothing { tag: "REFRESH MATERIALIZED VIEW" })
+        }
+        other => Err(Error::user(
+            SqlState::WRONG_OBJECT_TYPE,
+            format!("\"{}\" is not a materialized view", other.name),
+        )),
+    }
+}
+
+fn refresh_schema(
+    binder: &Binder<'_>,
+    kind: RelationKind,
+    name: &ObjectName,
+) -> Result<BoundStatement> {
+    let relation = binder.relation(name)?;
+    if connector_of(&relation, kind)?.is_cdc() || relation.cdc_source().is_some() {
+        return Err(Error::unsupported("REFRESH SCHEMA is not supported for change data capture")
+            .with_hint("Use ALTER TABLE ... ADD COLUMN, or SET auto.schema.change = 'true'."));
+    }
+    Ok(BoundStatement::RefreshSchema(Box::new(Relation::clone(&relation))))
+}
+
+fn set_backfill_rate_limit(
+    binder: &Binder<'_>,
+    name: &ObjectName,
+    rows_per_second: Option<u64>,
+) -> Result<BoundStatement> {
+    let relation = binder
+        .find_backfilling(&binder.qualified(name)?)
+        .cloned()
+        .map_or_else(|| binder.relation(name), Ok)?;
+    let limit = CatalogChange::SetBackfillRateLimit { relation: relation.id, rows_per_second };
+    change(limit, alter_tag(relation.kind()), false)
+}
+
+fn set_parallelism(
+    binder: &Binder<'_>,
+    kind: RelationKind,
+    name: &ObjectName,
+    shards: u32,
+    if_exists: bool,
+) -> Result<BoundStatement> {
+    let tag = alter_tag(kind);
+    let relation = match binder.relation(name) {
+        Ok(relation) => relation,
+        Err(e) if if_exists && e.sqlstate() == SqlState::UNDEFINED_TABLE => {
+            return Ok(BoundStatement::Nothing { tag });
+        }
+        Err(e) => return Err(e),
+    };
+    if kind == RelationKind::Source {
+        connector_of(&relation, kind)?;
+        return Err(Error::unsupported("ALTER SOURCE ... SET PARALLELISM is not supported")
+            .with_hint(
+                "Parallelism is a setting of tables, materialized views, indexes and sinks.",
+            ));
+    }
+    if !binder.context.catalog.jobs.contains_key(&relation.id.into()) {
+        return Err(Error::user(
+            SqlState::WRONG_OBJECT_TYPE,
+            format!("{} \"{}\" has no shards", relation.kind().name(), relation.name),
+        ));
+    }
+    let change = CatalogChange::SetParallelism { relation: relation.id, shards };
+    Ok(DdlStatement::of_change(tag, change, false).into())
+}
+
+/// The connector of a relation, which must be of the given kind.
+fn connector_of(relation: &Relation, kind: RelationKind) -> Result<&ConnectorSpec> {
+    if relation.kind() != kind {
+        return Err(Error::user(
+            SqlState::WRONG_OBJECT_TYPE,
+            format!("\"{}\" is not a {}", relation.name, kind.name()),
+        ));
+    }
+    relation.spec().ok_or_else(|| {
+        Error::user(
+            SqlState::WRONG_OBJECT_TYPE,
+            format!("{} \"{}\" has no connector", kind.name(), relation.name),
+        )
+    })
+}
+
+fn configure(
+    binder: &Binder<'_>,
+    kind: RelationKind,
+    name: &ObjectName,
+    changes: &BTreeMap<String, Option<String>>,
+) -> Result<BoundStatement> {
+    let relation = binder.relation(name)?;
+    connector_of(&relation, kind)?;
+    check_secrets(
+        binder,
+        &changes.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?))).collect(),
+    )?;
+    let tag = match kind {
+        RelationKind::Source => "ALTER SOURCE",
+        RelationKind::Sink => "ALTER SINK",
+        _ => "ALTER TABLE",
+    };
+    let changes = AlterConnector {
+        values: changes.clone(),
+        statement: definition(kind, &binder.parsed.text),
+    };
+    let statement = DdlStatement::of_change(tag, changes.applied_to(&relation), false);
+    Ok(DdlStatement { alter_connector: Some(changes), ..statement }.into())
+}
+
+/// REPLAY ERRORS: decodes the failed messages of a source or table again and inserts them into a
+/// table.
+fn replay(
+    binder: &Binder<'_>,
+    from: &ObjectName,
+    into: &ObjectName,
+    condition: Option<&str>,
+) -> Result<BoundStatement> {
+    let (from, into) = (binder.relation(from)?, binder.relation(into)?);
+    let Some(spec) = from.spec() else {
+        return Err(Error::user(
+            SqlState::WRONG_OBJECT_TYPE,
+            format!("\"{}\" has no connector", from.name),
+        ));
+    };
+    if into.kind() != RelationKind::Table {
+        return Err(Error::user(
+            SqlState::WRONG_OBJECT_TYPE,
+            format!("\"{}\" is not a table", into.name),
+        )
+        .with_hint("Specify a target table: REPLAY ERRORS OF source INTO table."));
+    }
+    let included: Vec<&String> = spec
+        .options
+        .iter()
+        .filter(|(name, _)| name.starts_with("include."))
+        .map(|(_, column)| column)
+        .collect();
+    let columns = into
+        .columns
+        .iter()
+        .filter(|c| !c.hidden && c.generated.is_none() && !included.contains(&&c.name))
+        .cloned()
+        .collect();
+    let mut spec = ConnectorSpec { columns, key: Vec::new(), ..spec.clone() };
+    spec.options.retain(|name, _| !name.starts_with("include."));
+    // A source's errors are recorded by the jobs that read it.
+    let mut jobs = vec![from.id.to_string()];
+    jobs.extend(binder.context.catalog.dependents(from.id).map(|r| r.id.to_string()));
+    let text = format!(
+        "SELECT payload, source_position::text FROM (SELECT DISTINCT source_position, payload \
+         FROM eddy_catalog.errors WHERE kind = 'decode' AND payload IS NOT NULL AND job IN ({}) \
+         AND ({})) e",
+        jobs.join(", "),
+        condition.unwrap_or("true")
+    );
+    let errors = Box::new(bind_text(binder, &text)?);
+    let into = format!("{}.{}", quoted(&into.schema_name), quoted(&into.name));
+    Ok(BoundStatement::Replay {
+        errors,
+        spec: Box::new(ReplaySpec { from: from.clone(), connector: spec }),
+        into,
+    })
+}
