@@ -56,7 +56,7 @@ fn watermark_delays(
             .filter(|relation| relation.time.watermark.is_some());
         relation
             .and_then(|relation| relation.columns.get(label.column))
-            .is_some_and(|column| matches!(column.data_type, DataType::Timestamp(..)))
+            .is_some_and(|column| matches!(column.ty.data_type, DataType::Timestamp(..)))
     };
     let active = all.iter().filter_map(|(status, times)| {
         Some((&status.label, status.holder.as_ref()?.relation, times))

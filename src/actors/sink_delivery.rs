@@ -397,7 +397,7 @@ impl SinkDelivery {
             return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, reason));
         }
         let mut spec = self.node.spec.clone();
-        self.text_views().into_iter().for_each(|at| spec.columns[at].data_type = DataType::Utf8);
+        self.text_views().into_iter().for_each(|at| spec.columns[at].ty.data_type = DataType::Utf8);
         let opening = SinkWriterParams {
             timelines: catalog.timelines_of(self.relation),
             log_end: progress.next,
@@ -519,11 +519,11 @@ impl SinkDelivery {
                 .relations
                 .get(&self.relation)
                 .and_then(|sink| sink.columns.get(at))
-                .is_some_and(|column| column.sql_type() == eddyline_types::SqlType::Text)
+                .is_some_and(|column| column.ty.sql_type() == eddyline_types::SqlType::Text)
         };
         let columns = &self.node.spec.columns;
         (0..columns.len())
-            .filter(|at| columns[*at].data_type == DataType::Utf8View && is_text(*at))
+            .filter(|at| columns[*at].ty.data_type == DataType::Utf8View && is_text(*at))
             .collect()
     }
 

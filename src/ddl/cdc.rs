@@ -104,7 +104,7 @@ async fn resolve(
                 .zip(found.shown_types)
                 .filter(|(_, shown)| shown.is_some())
             {
-                column.scalar_type = shown;
+                column.ty.scalar_type = shown;
             }
             Ok(create)
         }

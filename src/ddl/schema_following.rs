@@ -104,7 +104,7 @@ pub(crate) async fn migrate(
         migration
             .shown_types
             .iter()
-            .for_each(|(at, shown)| relation.columns[*at].scalar_type.clone_from(shown));
+            .for_each(|(at, shown)| relation.columns[*at].ty.scalar_type.clone_from(shown));
         let change = eddyline_protocol::catalog::CatalogChange::AlterTable {
             relation,
             graph: None,

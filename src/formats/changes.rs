@@ -167,8 +167,11 @@ impl ChangeDecoder {
     pub fn new(spec: &ConnectorSpec, positions: Vec<usize>) -> Self {
         let mut spec = spec.clone();
         spec.columns.iter_mut().for_each(|column| {
-            *column =
-                eddyline_protocol::ColumnDef { required: false, ..column.without_shown_type() }
+            *column = eddyline_protocol::ColumnDef {
+                required: false,
+                ty: column.ty.without_shown_type(),
+                ..column.clone()
+            }
         });
         ChangeDecoder {
             columns: RowBatchBuilder::of_source(&spec, &Default::default(), &[]),

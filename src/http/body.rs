@@ -308,7 +308,8 @@ impl<'a> BodyDecoder<'a> {
         // Our own responses use the column's exact type.
         let is_own = |field: &Field| {
             self.column(field.name()).is_ok_and(|at| {
-                self.visible[at].data_type == *field.data_type() && !is_extended(field.data_type())
+                self.visible[at].ty.data_type == *field.data_type()
+                    && !is_extended(field.data_type())
             })
         };
         let origin =

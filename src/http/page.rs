@@ -392,7 +392,7 @@ fn order(relation: &Relation, asked: &[String]) -> (Vec<PageSortKey>, bool) {
     }
     let key: Vec<&ColumnDef> = relation.key.iter().map(|i| &relation.columns[*i]).collect();
     let is_unique = !key.is_empty() && key.iter().all(|c| !c.hidden);
-    let visible = relation.columns.iter().filter(|c| !c.hidden && is_supported(&c.data_type));
+    let visible = relation.columns.iter().filter(|c| !c.hidden && is_supported(&c.ty.data_type));
     let rest: Vec<&ColumnDef> = if is_unique { key } else { visible.collect() };
     rest.into_iter().for_each(|column| add(&column.name, false));
     (all, is_unique)

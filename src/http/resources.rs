@@ -211,7 +211,7 @@ fn describe(
         columns: seen
             .map(|c| DescribedColumn {
                 name: c.name.clone(),
-                r#type: c.type_name(),
+                r#type: c.ty.type_name(),
                 nullable: !c.is_required(),
             })
             .collect(),

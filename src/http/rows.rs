@@ -213,7 +213,7 @@ fn key_values(
     texts: &[Option<&str>],
 ) -> Result<ArrayRef, HttpError> {
     let column = &relation.columns[relation.key[at]];
-    Ok(parse_column(&column.data_type, texts)
+    Ok(parse_column(&column.ty.data_type, texts)
         .map_err(|e| e.context(format_args!("key column \"{}\"", column.name)))?)
 }
 
@@ -364,7 +364,7 @@ impl LookupQuery {
                 texts.push(query::scalar_text(&given[at]));
             }
             let refs: Vec<Option<&str>> = texts.iter().map(Option::as_deref).collect();
-            let array = parse_column(&column.data_type, &refs)
+            let array = parse_column(&column.ty.data_type, &refs)
                 .map_err(|e| e.context(format_args!("key column \"{}\"", column.name)))?;
             let shown = TextColumn::new(array.as_ref());
             let mut distinct = std::collections::BTreeSet::new();

@@ -125,7 +125,7 @@ async fn load(
         existing
             .iter()
             .flat_map(|table| &table.columns)
-            .filter(|column| column.data_type == arrow::datatypes::DataType::Utf8)
+            .filter(|column| column.ty.data_type == arrow::datatypes::DataType::Utf8)
             .map(|column| column.name.clone()),
     );
     let (schema, table) = (file.infer(&texts).await?, RelationName::parse(name).quoted());

@@ -326,7 +326,7 @@ impl WireSession for Session {
                 relation
                     .columns
                     .get(*c)
-                    .map(|c| (c.name.clone(), c.data_type.clone()))
+                    .map(|c| (c.name.clone(), c.ty.data_type.clone()))
                     .ok_or_else(dropped)
             })
             .collect()

@@ -139,7 +139,7 @@ fn describe(binder: &Binder<'_>, relation: &Relation) -> Vec<Vec<String>> {
             notes.extend(
                 binder.context.catalog.comments.get(&(relation.id, Some(c.name.clone()))).cloned(),
             );
-            vec![c.name.clone(), c.sql_type().to_string(), "false".to_string(), notes.join(", ")]
+            vec![c.name.clone(), c.ty.sql_type().to_string(), "false".to_string(), notes.join(", ")]
         })
         .collect();
     let key: Vec<&str> = relation

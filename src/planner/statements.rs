@@ -77,7 +77,7 @@ fn bind_tree(binder: &Binder<'_>) -> Result<BoundStatement> {
         StatementTree::Prepare { name, types, statement } => {
             let types = types
                 .iter()
-                .map(|of| Ok(binder.declared_type("", of)?.data_type))
+                .map(|of| Ok(binder.declared_type("", of)?.ty.data_type))
                 .collect::<Result<_>>()?;
             Ok(BoundStatement::Prepare { name: name.clone(), types, statement: statement.clone() })
         }

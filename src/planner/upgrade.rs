@@ -182,7 +182,7 @@ fn retyped(catalog: &Catalog, old: &Relation) -> Result<(Relation, Option<Fragme
     let mut new = old.clone();
     let retype = |column: &mut ColumnDef| {
         if let Some(declared) = today.relation.columns.iter().find(|c| c.name == column.name) {
-            column.data_type = eddyline_types::sql_types::legacy_storage(&declared.data_type);
+            column.ty.data_type = eddyline_types::sql_types::legacy_storage(&declared.ty.data_type);
         }
     };
     new.columns.iter_mut().for_each(retype);

@@ -132,11 +132,10 @@ impl ConnectorSpec {
                     DataType::Utf8 | DataType::Utf8View | DataType::Binary | DataType::LargeBinary
                 )
         };
-        let columns = self
-            .columns
-            .iter()
-            .enumerate()
-            .filter(move |(at, column)| !self.key.contains(at) && is_large(&column.data_type));
+        let columns =
+            self.columns.iter().enumerate().filter(move |(at, column)| {
+                !self.key.contains(at) && is_large(&column.ty.data_type)
+            });
         columns.take(crate::row_action::KEPT_COLUMNS)
     }
 }

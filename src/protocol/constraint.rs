@@ -187,7 +187,7 @@ impl IndexKey {
 impl KeyPart {
     pub fn data_type<'a>(&'a self, table: &'a crate::Relation) -> &'a arrow::datatypes::DataType {
         match self {
-            KeyPart::Column(column) => &table.columns[*column].data_type,
+            KeyPart::Column(column) => &table.columns[*column].ty.data_type,
             KeyPart::Expression(value) => &value.expr.data_type,
         }
     }

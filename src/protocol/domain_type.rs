@@ -1,6 +1,7 @@
 //! The types of CREATE DOMAIN. A column of one is a column of the base type with a copy of the
 //! domain's constraints.
 
+use crate::ColumnType;
 use crate::constraint::CheckConstraint;
 use crate::stored_expr::StoredExpr;
 use crate::{ColumnDef, Relation, RelationKind};
@@ -50,15 +51,10 @@ impl DomainType {
     }
 }
 
-impl ColumnDef {
+impl ColumnType {
     /// Its domain, unless that is the type of its elements.
     pub fn own_domain(&self) -> Option<&DomainType> {
         self.domain.as_deref().filter(|domain| domain.data_type == self.data_type)
-    }
-
-    /// Its default, or else that of its domain.
-    pub fn effective_default(&self) -> Option<&str> {
-        self.default.as_deref().or_else(|| self.own_domain()?.default.as_deref())
     }
 
     /// Whether a domain limits its values, elements or fields.
@@ -71,7 +67,14 @@ impl ColumnDef {
                 .declared
                 .iter()
                 .flat_map(|declared| &declared.fields)
-                .any(ColumnDef::has_domain_constraints)
+                .any(|field| field.ty.has_domain_constraints())
+    }
+}
+
+impl ColumnDef {
+    /// Its default, or else that of its domain.
+    pub fn effective_default(&self) -> Option<&str> {
+        self.default.as_deref().or_else(|| self.ty.own_domain()?.default.as_deref())
     }
 }
 
@@ -79,11 +82,11 @@ impl Relation {
     /// The domain that it defines, and a column of the base type.
     pub fn as_domain(&self) -> Option<(&DomainType, ColumnDef)> {
         let column = self.columns.first().filter(|_| self.kind() == RelationKind::Type)?;
-        let domain = column.domain.as_deref()?;
+        let domain = column.ty.domain.as_deref()?;
         Some((
             domain,
             ColumnDef {
-                domain: domain.parent.clone(),
+                ty: ColumnType { domain: domain.parent.clone(), ..column.ty.clone() },
                 default: domain.default.clone(),
                 ..column.clone()
             },

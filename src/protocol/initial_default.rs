@@ -60,7 +60,8 @@ pub fn stored_schema(columns: &[ColumnDef]) -> SchemaRef {
             .iter()
             .map(|value| (METADATA_KEY.to_owned(), value.clone()))
             .collect();
-        Field::new(&column.name, column.data_type.clone(), column.nullable).with_metadata(metadata)
+        Field::new(&column.name, column.ty.data_type.clone(), column.nullable)
+            .with_metadata(metadata)
     };
     Arc::new(Schema::new(columns.iter().map(field).collect::<Vec<_>>()))
 }

@@ -14,6 +14,7 @@ pub mod cdc;
 pub mod chunk_bytes;
 pub mod codec;
 mod codec_1;
+pub mod column_type;
 pub mod connector;
 pub mod constraint;
 pub mod control;
@@ -50,8 +51,8 @@ pub mod watermark;
 pub use barrier::{Barrier, BarrierKind, BarrierMutation};
 pub use catalog::{
     Catalog, ColumnDef, ConnectorSpec, Job, JobStatus, Relation, RelationBody, RelationKind,
-    TextLength,
 };
+pub use column_type::{ColumnType, TextLength};
 pub use error_record::ErrorRecord;
 pub use frontier::{Frontier, Frontiers};
 pub use lost_state::LostState;

@@ -58,7 +58,7 @@ impl Relation {
             .find(|(own, _)| **own == position && self.key.len() == new.key.len());
         let in_key = in_key
             .map(|(_, other)| *other)
-            .filter(|other| new.columns[*other].data_type == column.data_type);
+            .filter(|other| new.columns[*other].ty.data_type == column.ty.data_type);
         in_key.or_else(|| {
             new.columns.iter().position(|other| other.hidden && other.name == column.name)
         })
@@ -68,13 +68,15 @@ impl Relation {
     /// change only to wider integers.
     pub fn feed_continues_in(&self, new: &Relation) -> bool {
         let is_kept = |column: &ColumnDef| {
-            let from = &column.data_type;
-            new.position_of(&column.name).map(|at| &new.columns[at].data_type).is_some_and(|to| {
-                from == to
-                    || from.is_signed_integer()
-                        && to.is_signed_integer()
-                        && from.primitive_width() < to.primitive_width()
-            })
+            let from = &column.ty.data_type;
+            new.position_of(&column.name).map(|at| &new.columns[at].ty.data_type).is_some_and(
+                |to| {
+                    from == to
+                        || from.is_signed_integer()
+                            && to.is_signed_integer()
+                            && from.primitive_width() < to.primitive_width()
+                },
+            )
         };
         self.columns.iter().filter(|column| !column.hidden).all(is_kept)
     }

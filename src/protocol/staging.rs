@@ -28,7 +28,10 @@ impl ColumnDef {
         ColumnDef {
             hidden: true,
             initial_default: self.initial_default.clone(),
-            ..ColumnDef::new(format!("{RESERVED}{}........", position + 1), self.data_type.clone())
+            ..ColumnDef::new(
+                format!("{RESERVED}{}........", position + 1),
+                self.ty.data_type.clone(),
+            )
         }
     }
 

@@ -99,7 +99,7 @@ impl Relation {
     /// Its own expressions. Those of a column's domain belong to the domain.
     pub fn expressions(&self) -> Vec<(ExprSite<'_>, &StoredExpr)> {
         let mut all = Vec::new();
-        if let Some(domain) = self.columns.first().and_then(|column| column.domain.as_deref())
+        if let Some(domain) = self.columns.first().and_then(|column| column.ty.domain.as_deref())
             && self.kind() == crate::RelationKind::Type
         {
             let checks = domain.checks.iter().map(|check| &check.condition.sql);

@@ -124,7 +124,7 @@ fn stored_columns(known: &Relation, new: &Relation, from: &[ColumnDef]) -> Optio
     }
     columns.extend(known.columns.iter().skip(columns.len()).cloned());
     let mut pairs = known.columns.iter().zip(&columns);
-    pairs.all(|(stored, column)| stored.data_type == column.data_type).then_some(columns)
+    pairs.all(|(stored, column)| stored.ty.data_type == column.ty.data_type).then_some(columns)
 }
 
 /// Renames or removes the comments and sequences of renamed and dropped columns.

@@ -61,7 +61,7 @@ impl RelationReader {
         let (relation, mut desc) = point.relation(id)?;
         let is_same = |(field, column): (&FieldRef, &ColumnDef)| {
             (field.name(), field.data_type(), field.is_nullable())
-                == (&column.name, &column.data_type, column.nullable)
+                == (&column.name, &column.ty.data_type, column.nullable)
                 && field.metadata().is_empty()
         };
         let is_stored_schema = desc.schema.fields().len() == relation.columns.len()
@@ -135,7 +135,7 @@ impl RelationReader {
             .map(|(column, of)| MissingValue {
                 table: id,
                 column,
-                value: new_null_array(&of.data_type, 1),
+                value: new_null_array(&of.ty.data_type, 1),
             })
             .collect();
         match now.snapshot.clone().at(now.desc.id, epoch) {

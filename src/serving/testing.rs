@@ -65,7 +65,7 @@ fn relation(id: u32, name: &str, kind: RelationKind, keyed: bool) -> (Relation, 
     columns[1].nullable = !keyed;
     columns[2].default = Some("7".into());
     let mut fields: Vec<Field> =
-        columns.iter().map(|c| Field::new(&c.name, c.data_type.clone(), c.nullable)).collect();
+        columns.iter().map(|c| Field::new(&c.name, c.ty.data_type.clone(), c.nullable)).collect();
     let key = if keyed { vec![0, 1] } else { vec![0, 1, 2] };
     if !keyed {
         fields.push(Field::new("_weight", DataType::Int64, false));

@@ -2,8 +2,9 @@
 //! batches and notices.
 //!
 //! Reading order: [`frontend`] (shared state), [`session`] (one client), [`prepared`] (binding),
-//! [`run`] (execution), [`write`](mod@write) (DML), [`transaction`], [`outcome`] (results). DDL runs in the
-//! crate above, behind a [`DdlExecutor`].
+//! [`run`] (execution), [`write`](mod@write) (DML), [`transaction`], [`outcome`] (results).
+//! DDL runs in the crate above, behind a [`DdlExecutor`].
+//!
 //! This crate speaks no protocol: parameters come in as Arrow arrays of one row, results go out as
 //! Arrow batches. See docs/decisions/0004-session-crate.md.
 

@@ -58,7 +58,7 @@ pub fn open_table_sink(
         .and_then(|table| Some((table, table.time.watermark.as_ref()?.column)));
     let time_column = watermarked.and_then(|(table, column)| {
         let at = columns.iter().position(|target| *target == column)?;
-        has_same_unit(&spec.columns.get(at)?.data_type, &table.columns[column].data_type)
+        has_same_unit(&spec.columns.get(at)?.ty.data_type, &table.columns[column].ty.data_type)
             .then_some(at)
     });
     let progress =
@@ -201,7 +201,7 @@ impl TableSinkWriter {
         if changes.kinds.values().contains(&change::DELETE) {
             let rows = take(puts.clone())?;
             let column = |at: &usize| {
-                assign(rows.column(*at), &target.table.columns[self.columns[*at]].data_type)
+                assign(rows.column(*at), &target.table.columns[self.columns[*at]].ty.data_type)
             };
             let columns = self.opening.key.iter().map(column).collect::<Result<Vec<_>>>()?;
             let keys = target.desc.key_codec()?.encode(&columns, rows.num_rows())?;

@@ -573,7 +573,7 @@ pub fn redacted_catalog(catalog: &Catalog) -> Catalog {
     });
     let has_checks = |relation: &Relation| {
         let domains = relation.columns.iter().flat_map(|column| {
-            std::iter::successors(column.domain.as_ref(), |domain| domain.parent.as_ref())
+            std::iter::successors(column.ty.domain.as_ref(), |domain| domain.parent.as_ref())
         });
         let mut checks =
             relation.rules.checks.iter().chain(domains.clone().flat_map(|domain| &domain.checks));
@@ -584,7 +584,7 @@ pub fn redacted_catalog(catalog: &Catalog) -> Catalog {
         let redact = |expr: &mut StoredExpr| expr.text = redacted_with(expr, false).into_owned();
         relation.rules.checks.iter_mut().for_each(|check| redact(&mut check.condition.sql));
         for column in &mut relation.columns {
-            let mut next = column.domain.as_mut();
+            let mut next = column.ty.domain.as_mut();
             while let Some(domain) = next.map(std::sync::Arc::make_mut) {
                 domain
                     .checks

@@ -43,7 +43,7 @@ fn number(written: &str) -> Option<String> {
 
 /// A string, alone or with a cast to the column's type.
 fn string(written: &str, column: &ColumnDef) -> Option<String> {
-    let of = column.sql_type().unmodified();
+    let of = column.ty.sql_type().unmodified();
     let (quoted, rest) = written.strip_prefix('\'')?.rsplit_once('\'')?;
     let is_own_type =
         rest.is_empty() || !rest.contains('(') && SqlType::named(rest.strip_prefix("::")?)? == of;
@@ -57,12 +57,16 @@ fn string(written: &str, column: &ColumnDef) -> Option<String> {
         SqlType::Numeric(_) | SqlType::Json | SqlType::Timestamptz(_) | SqlType::Composite(..) => {
             text
         }
-        _ => parse_column(&column.data_type, &[Some(&text)])
+        _ => parse_column(&column.ty.data_type, &[Some(&text)])
             .map_or(text, |value| TextColumn::new(value.as_ref()).text(0)),
     };
     // PostgreSQL reads only an interval with its modifier.
     Some(
-        if matches!(of, SqlType::Interval(_)) && rest.is_empty() { column.sql_type() } else { of }
-            .constant(&value),
+        if matches!(of, SqlType::Interval(_)) && rest.is_empty() {
+            column.ty.sql_type()
+        } else {
+            of
+        }
+        .constant(&value),
     )
 }

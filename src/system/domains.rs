@@ -33,7 +33,7 @@ fn category(of: &SqlType) -> &'static str {
 pub(super) fn type_row(relation: &Relation) -> Vec<(&'static str, ScalarValue)> {
     let Some((domain, base)) = relation.as_domain() else { return Vec::new() };
     let (oid, modifier) = types::identity(&base);
-    let of = base.sql_type();
+    let of = base.ty.sql_type();
     vec![
         ("typtype", text("d")),
         ("typcategory", text(category(&of))),

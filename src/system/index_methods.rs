@@ -51,7 +51,7 @@ pub(super) fn options(method: &IndexMethod) -> ScalarValue {
 /// An element of `indclass`.
 pub(super) fn class(key: &IndexKey, table: &Relation) -> i32 {
     let of = match &key.value {
-        KeyPart::Column(column) => table.columns[*column].sql_type(),
+        KeyPart::Column(column) => table.columns[*column].ty.sql_type(),
         KeyPart::Expression(expr) => SqlType::of(&expr.expr.data_type),
     };
     let named = CLASSES

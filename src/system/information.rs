@@ -178,7 +178,7 @@ fn column_rows(
                     "is_nullable",
                     yes_no(
                         !column.is_required()
-                            && column.own_domain().is_none_or(|domain| !domain.is_required),
+                            && column.ty.own_domain().is_none_or(|domain| !domain.is_required),
                     ),
                 ),
                 ("is_generated", text(if column.generated.is_some() { "ALWAYS" } else { "NEVER" })),
@@ -198,6 +198,7 @@ fn column_rows(
             });
             row.extend(bounds.map(|(name, number)| (name, text(number.to_string()))));
             match column
+                .ty
                 .own_domain()
                 .and_then(|domain| catalog.relations.get(&domain.of.id))
                 .and_then(|of| Some((of, of.as_domain()?.1)))
@@ -223,7 +224,7 @@ pub(super) fn type_columns(
     column: &ColumnDef,
 ) -> Vec<(&'static str, ScalarValue)> {
     use SqlType as S;
-    let sql_type = column.sql_type();
+    let sql_type = column.ty.sql_type();
     let number = |radix: i32, precision: Option<i32>, scale: Option<i32>| {
         vec![
             ("numeric_precision_radix", int(radix)),

@@ -128,7 +128,7 @@ pub(super) fn indexes(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
             .map(|part| part.sql(table))
             .collect();
         let collation = |key: &IndexKey| {
-            if key.value.column().is_some_and(|at| is_text(&table.columns[at].data_type)) {
+            if key.value.column().is_some_and(|at| is_text(&table.columns[at].ty.data_type)) {
                 100
             } else {
                 0
@@ -188,7 +188,7 @@ pub(super) fn attributes(catalog: &Catalog, rows: &mut SystemRows) -> Result<()>
                 None => ColumnDef::new(
                     "expr",
                     relation_of(catalog, shown.oid)
-                        .map_or(DataType::Utf8, |own| own.columns[at].data_type.clone()),
+                        .map_or(DataType::Utf8, |own| own.columns[at].ty.data_type.clone()),
                 ),
             };
             attribute(shown.oid, at, &column, false, rows)?;

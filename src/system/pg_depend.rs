@@ -186,7 +186,7 @@ fn definition_dependencies(
 
     for relation in catalog.relations.values() {
         let is_own = matches!(relation.kind(), RelationKind::Function | RelationKind::Type);
-        let types = relation.columns.iter().flat_map(|column| column.user_types());
+        let types = relation.columns.iter().flat_map(|column| column.ty.user_types());
         for on in relation
             .depends_on
             .iter()

@@ -180,7 +180,7 @@ pub(super) fn shown(relation: &Relation) -> impl Iterator<Item = (usize, &Column
         .columns
         .first()
         .filter(|_| relation.kind() == RelationKind::Type)
-        .and_then(|whole| whole.declared.as_ref());
+        .and_then(|whole| whole.ty.declared.as_ref());
     composite
         .map_or(&relation.columns, |of| &of.fields)
         .iter()
@@ -447,7 +447,7 @@ pub(super) fn attribute(
     is_required: bool,
     rows: &mut SystemRows,
 ) -> Result<()> {
-    let sql_type = column.sql_type();
+    let sql_type = column.ty.sql_type();
     let (type_oid, modifier) = types::identity(column);
     let length = i32::from(sql_type.length());
     rows.push(&[
@@ -459,7 +459,7 @@ pub(super) fn attribute(
         ("attnum", int(number as i32 + 1)),
         ("attcacheoff", int(-1)),
         ("atttypmod", int(modifier)),
-        ("attndims", int(i32::from(matches!(column.data_type, DataType::List(_))))),
+        ("attndims", int(i32::from(matches!(column.ty.data_type, DataType::List(_))))),
         ("attbyval", flag(length > 0)),
         ("attalign", text("i")),
         ("attstorage", text(storage(sql_type.oid() as i32, length))),

@@ -157,7 +157,7 @@ fn columns(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
                     ("name", text(&column.name)),
                     ("position", int(position)),
                     ("is_primary_key", flag(relation.key.contains(&at))),
-                    ("data_type", text(column.sql_type().to_string())),
+                    ("data_type", text(column.ty.sql_type().to_string())),
                 ])?;
             }
         }

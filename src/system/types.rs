@@ -36,20 +36,21 @@ pub(super) fn of_column<'c>(catalog: &'c Catalog, column: &ColumnDef) -> Option<
         .relations
         .get(
             &column
+                .ty
                 .domain
                 .as_ref()
                 .map(|domain| domain.of.id)
-                .or_else(|| column.declared.as_ref()?.id)?,
+                .or_else(|| column.ty.declared.as_ref()?.id)?,
         )
         .map(AsRef::as_ref)
 }
 
 /// The OID and the modifier of a column's type.
 pub(super) fn identity(column: &ColumnDef) -> (i32, i32) {
-    match (&column.domain, column.sql_type()) {
+    match (&column.ty.domain, column.ty.sql_type()) {
         (Some(domain), _) => (
             (sql_types::FIRST_OID + domain.of.id.0) as i32
-                + column.own_domain().map_or(ARRAY_OFFSET, |_| 0),
+                + column.ty.own_domain().map_or(ARRAY_OFFSET, |_| 0),
             -1,
         ),
         (None, of) => (of.oid() as i32, of.modifier()),

@@ -61,7 +61,7 @@ pub fn watermark_rows(catalog: &Catalog, shards: &[ShardRow]) -> Vec<WatermarkRo
             continue;
         };
         let value = Some(time).filter(|time| ![UNKNOWN, ENDED].contains(time));
-        let unit = match column.data_type {
+        let unit = match column.ty.data_type {
             DataType::Timestamp(..) => Some(1),
             DataType::Date32 => Some(DAY_MICROS),
             _ => None,

@@ -67,11 +67,11 @@ fn positions(spec: &ConnectorSpec, chunks: &[RecordBatch]) -> Result<Vec<usize>>
         schema
             .fields()
             .iter()
-            .position(|f| *f.name() == c.name && *f.data_type() == c.data_type)
+            .position(|f| *f.name() == c.name && *f.data_type() == c.ty.data_type)
             .ok_or_else(|| {
                 let message = format!(
                     "the chunks in memory have no column \"{}\" of type {}",
-                    c.name, c.data_type
+                    c.name, c.ty.data_type
                 );
                 Error::user(SqlState::INVALID_PARAMETER_VALUE, message)
             })

@@ -254,7 +254,7 @@ fn body_column(spec: &ConnectorSpec) -> Option<usize> {
     let mut without_default =
         spec.columns.iter().enumerate().filter(|(_, column)| column.effective_default().is_none());
     let (at, column) = without_default.next()?;
-    (is_json(&column.data_type) && without_default.next().is_none()).then_some(at)
+    (is_json(&column.ty.data_type) && without_default.next().is_none()).then_some(at)
 }
 
 /// GitHub and Slack put their JSON into the field `payload`. Any other form is an object of its

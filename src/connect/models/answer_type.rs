@@ -70,7 +70,7 @@ impl AnswerShape {
                  composite type of these.",
             )
         };
-        let declared = column.declared.as_deref();
+        let declared = column.ty.declared.as_deref();
         if let Some(labels) = declared
             .and_then(|declared| declared.labels.clone())
             .filter(|_| !matches!(of, SqlType::Array(_)))
@@ -78,7 +78,7 @@ impl AnswerShape {
             return Ok(AnswerShape::Label(labels));
         }
         Ok(match of {
-            _ if column.domain.is_some() => return Err(unsupported(&"a domain")),
+            _ if column.ty.domain.is_some() => return Err(unsupported(&"a domain")),
             SqlType::Boolean => AnswerShape::Boolean,
             SqlType::SmallInt | SqlType::Integer | SqlType::BigInt => AnswerShape::Integer,
             SqlType::Real | SqlType::Double | SqlType::Numeric(_) => AnswerShape::Number,
@@ -196,7 +196,7 @@ pub(super) struct AnswerType {
 
 impl AnswerType {
     pub fn new(column: &ColumnDef) -> Result<Self> {
-        let shape = match AnswerShape::new(column, &column.sql_type())? {
+        let shape = match AnswerShape::new(column, &column.ty.sql_type())? {
             AnswerShape::Text(None) => None,
             record @ AnswerShape::Record(_) => Some(record),
             other => Some(AnswerShape::Wrapped(Box::new(other))),

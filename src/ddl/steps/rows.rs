@@ -89,7 +89,7 @@ impl DdlRun<'_> {
             if column.is_required() && values.logical_null_count() > 0 {
                 return Err(contains_nulls(&relation, &column.name));
             }
-            columns.push((&column.name, assign(values, &column.data_type)?, true));
+            columns.push((&column.name, assign(values, &column.ty.data_type)?, true));
         }
         let rows = &fitted(&relation, RecordBatch::try_from_iter_with_nullable(columns)?)?;
         if let Some((at, ids)) = row_ids {

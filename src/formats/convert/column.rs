@@ -45,12 +45,12 @@ impl DatumColumn {
     pub fn new(definition: &ColumnDef) -> Self {
         DatumColumn {
             name: definition.name.clone(),
-            data_type: definition.data_type.clone(),
+            data_type: definition.ty.data_type.clone(),
             values: ValueBuffer::new(definition),
             is_required: definition.is_required(),
             nullable: definition.nullable,
-            length: definition.length,
-            declared: definition.declared.clone(),
+            length: definition.ty.length,
+            declared: definition.ty.declared.clone(),
             valid: NullBufferBuilder::new(0),
             count: 0,
         }

@@ -78,7 +78,7 @@ impl RowBatchBuilder {
         let slot = |of: &ColumnDef| ColumnSlot {
             column: DatumColumn::new(of),
             is_key: false,
-            interval_fields: of.interval_fields(),
+            interval_fields: of.ty.interval_fields(),
             kept_bit: 0,
             default: defaults.get(&of.name).cloned(),
             unused: Vec::new(),

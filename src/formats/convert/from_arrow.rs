@@ -255,10 +255,10 @@ fn entries<'a>(
 
 /// Whether an array can be stored in a column without conversion.
 fn fits(array: &dyn Array, field: &Field, column: &ColumnDef) -> bool {
-    let is_plain = column.length.is_none()
-        && column.declared.is_none()
+    let is_plain = column.ty.length.is_none()
+        && column.ty.declared.is_none()
         && !field.metadata().contains_key(EXTENSION);
-    if *array.data_type() != column.data_type
+    if *array.data_type() != column.ty.data_type
         || !is_plain
         || column.is_required() && array.null_count() > 0
     {
@@ -307,19 +307,20 @@ fn fits(array: &dyn Array, field: &Field, column: &ColumnDef) -> bool {
 fn with_column_unit(array: &ArrayRef, column: &ColumnDef) -> ArrayRef {
     let converted = || {
         let (DataType::Timestamp(unit, _), DataType::Timestamp(TimeUnit::Microsecond, _)) =
-            (array.data_type(), &column.data_type)
+            (array.data_type(), &column.ty.data_type)
         else {
             return None;
         };
         let counts = cast(
-            Some(array).filter(|array| *array.data_type() != column.data_type)?,
+            Some(array).filter(|array| *array.data_type() != column.ty.data_type)?,
             &DataType::Int64,
         )
         .ok()?;
         let micros = counts
             .as_primitive::<Int64Type>()
             .try_unary::<_, TimestampMicrosecondType, _>(|count| ticks(unit).timestamp(count));
-        Some(std::sync::Arc::new(micros.ok()?.with_data_type(column.data_type.clone())) as ArrayRef)
+        Some(std::sync::Arc::new(micros.ok()?.with_data_type(column.ty.data_type.clone()))
+            as ArrayRef)
     };
     converted().unwrap_or_else(|| array.clone())
 }

@@ -3,6 +3,7 @@
 use super::*;
 use arrow::array::{Array, ArrayRef, Int32Array};
 use arrow::datatypes::DataType;
+use eddyline_protocol::ColumnType;
 use eddyline_protocol::{ColumnDef, TextLength};
 use eddyline_types::sql_types::parse_name;
 use eddyline_types::value_parse::parse_column;
@@ -66,13 +67,13 @@ fn text_becomes_what_insert_makes_of_it() {
             }
             let text = String::from_utf8(text).unwrap();
             for column in types.iter().map(|name| of(name)) {
-                let inserted = parse_column(&column.data_type, &[Some(&text)])
+                let inserted = parse_column(&column.ty.data_type, &[Some(&text)])
                     .map_or_else(|e| e.sqlstate().0.to_owned(), |a| printed(&a));
                 assert_eq!(
                     into(&column, &Datum::text(&text)),
                     inserted,
                     "{text:?} as {}",
-                    column.data_type
+                    column.ty.data_type
                 );
             }
         }
@@ -133,9 +134,14 @@ fn typed_values_follow_their_logical_types() {
 
 #[test]
 fn lengths_apply_to_texts_and_elements() {
-    let limited = |name: &str| ColumnDef {
-        length: Some(TextLength { chars: 3, blanks_ignored: false }),
-        ..of(name)
+    let limited = |name: &str| {
+        ColumnDef::of_type(
+            name,
+            ColumnType {
+                length: Some(TextLength { chars: 3, blanks_ignored: false }),
+                ..of(name).ty
+            },
+        )
     };
     assert_eq!(into(&limited("text"), &Datum::text("äöü  ")), "äöü");
     assert_eq!(into(&limited("text"), &Datum::Quoted("abcdef".into())), "22001");

@@ -15,6 +15,7 @@ use arrow::datatypes::{
     TimestampSecondType, i256,
 };
 use eddyline_protocol::ColumnDef;
+use eddyline_protocol::ColumnType;
 use eddyline_types::network::{self, InetValue};
 use eddyline_types::numeric::{NUMERIC, Numeric, NumericBuilder};
 use eddyline_types::range::is_range;
@@ -106,7 +107,7 @@ pub(super) fn end(length: usize) -> Result<i32> {
 
 impl ValueBuffer {
     pub(super) fn new(definition: &ColumnDef) -> Self {
-        match &definition.data_type {
+        match &definition.ty.data_type {
             DataType::Boolean => ValueBuffer::Boolean(BooleanBufferBuilder::new(0)),
             DataType::Int16 => ValueBuffer::Int16(vec![]),
             DataType::Int32 => ValueBuffer::Int32(vec![]),
@@ -118,7 +119,7 @@ impl ValueBuffer {
             DataType::Utf8 => ValueBuffer::Text(VarLenBuffer::new()),
             DataType::Binary => ValueBuffer::Binary(VarLenBuffer::new()),
             &NUMERIC => {
-                ValueBuffer::Numeric(NumericBuilder::default(), definition.numeric_modifier())
+                ValueBuffer::Numeric(NumericBuilder::default(), definition.ty.numeric_modifier())
             }
             &JSON => ValueBuffer::JsonText(VarLenBuffer::new()),
             &TIMETZ => ValueBuffer::TimeTz(vec![]),
@@ -135,20 +136,17 @@ impl ValueBuffer {
             DataType::Interval(IntervalUnit::MonthDayNano) => ValueBuffer::Interval(vec![]),
             DataType::List(item) => {
                 // A length or a declared type describes the elements.
-                let element = ColumnDef {
-                    data_type: item.data_type().clone(),
-                    ..definition.with_same_type("")
-                };
+                let element =
+                    ColumnDef::of_type("", definition.ty.stored_as(item.data_type().clone()));
                 ValueBuffer::List(vec![0], Box::new(DatumColumn::new(&element)))
             }
             DataType::Struct(fields) => {
                 let field = |(at, field): (usize, &arrow::datatypes::FieldRef)| {
-                    let declared = definition.declared.as_ref().and_then(|of| of.fields.get(at));
-                    let plain = ColumnDef::new(field.name(), field.data_type().clone());
-                    DatumColumn::new(&ColumnDef {
-                        data_type: plain.data_type.clone(),
-                        ..declared.unwrap_or(&plain).with_same_type(field.name())
-                    })
+                    let declared = definition.ty.declared.as_ref().and_then(|of| of.fields.get(at));
+                    let plain = ColumnType::new(field.data_type().clone());
+                    let ty =
+                        declared.map_or(&plain, |of| &of.ty).stored_as(field.data_type().clone());
+                    DatumColumn::new(&ColumnDef::of_type(field.name(), ty))
                 };
                 ValueBuffer::Struct(fields.iter().enumerate().map(field).collect())
             }

@@ -92,7 +92,9 @@ impl TableDeclaration {
     fn fields(&self) -> Vec<NestedField> {
         self.columns
             .iter()
-            .map(|column| NestedField::optional(0, &column.name, iceberg_type(&column.data_type)))
+            .map(|column| {
+                NestedField::optional(0, &column.name, iceberg_type(&column.ty.data_type))
+            })
             .collect()
     }
 
@@ -107,7 +109,7 @@ impl TableDeclaration {
         assign_ids(&mut fields, &mut last_id);
         let can_identify = |at: &usize| {
             !self.columns[*at].nullable
-                && !self.columns[*at].data_type.is_floating()
+                && !self.columns[*at].ty.data_type.is_floating()
                 && fields[*at].of.children().is_empty()
         };
         let key = if self.key.iter().all(can_identify) { self.key.as_slice() } else { &[] };

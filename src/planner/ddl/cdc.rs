@@ -223,7 +223,7 @@ pub(super) fn prepare_rewrite(table: &mut Relation, is_converted: bool) -> Resul
 pub(super) fn check_columns(table: &Relation) -> Result<()> {
     let is_refused = |column: &&ColumnDef| {
         column.generated.is_some()
-            || column.declared.as_ref().is_some_and(|declared| declared.has_enum())
+            || column.ty.declared.as_ref().is_some_and(|declared| declared.has_enum())
     };
     match table.columns.iter().find(is_refused) {
         Some(column) => Err(Error::unsupported(format!(

@@ -97,7 +97,7 @@ pub(super) fn positions(
             let message = format!("column \"{name}\" appears twice in {constraint} constraint");
             return Err(Error::user(SqlState::DUPLICATE_COLUMN, message).with_position(*at));
         }
-        if !super::create::is_key_type(&table.columns[position].data_type) {
+        if !super::create::is_key_type(&table.columns[position].ty.data_type) {
             return Err(Error::unsupported(format!(
                 "column \"{name}\" has a type that cannot be in a key"
             ))
@@ -275,13 +275,13 @@ pub(super) fn check_types(child: &Relation, key: &ForeignKey, parent: &Relation)
         .zip(&key.parent_columns)
         .map(|(own, other)| (&child.columns[*own], &parent.columns[*other]))
     {
-        if legacy_storage(&own.data_type) != legacy_storage(&other.data_type)
-            && !(own.data_type.is_integer() && other.data_type.is_integer())
+        if legacy_storage(&own.ty.data_type) != legacy_storage(&other.ty.data_type)
+            && !(own.ty.data_type.is_integer() && other.ty.data_type.is_integer())
         {
             let types = format!(
                 "{} and {}",
-                pg_types::name(&own.data_type),
-                pg_types::name(&other.data_type)
+                pg_types::name(&own.ty.data_type),
+                pg_types::name(&other.ty.data_type)
             );
             return Err(Error::user(
                 SqlState::DATATYPE_MISMATCH,

@@ -5,6 +5,7 @@ use super::temporary::is_temporary;
 use super::{cdc, constraints, sequences};
 use crate::stream;
 use arrow::datatypes::{DataType, Field};
+use eddyline_protocol::ColumnType;
 use eddyline_protocol::cdc::CDC_TABLE;
 use eddyline_protocol::constraint::OnDuplicate;
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
@@ -423,7 +424,7 @@ fn forget_shadowed_inputs(binder: &Binder<'_>, sink: &mut Relation) {
 pub(super) fn query_columns(planned: &PlannedQuery) -> Vec<ColumnDef> {
     let column = |(f, of): (&Arc<Field>, &ColumnDef)| ColumnDef {
         name: f.name().clone(),
-        data_type: f.data_type().clone(),
+        ty: of.ty.stored_as(f.data_type().clone()),
         nullable: f.is_nullable(),
         ..of.clone()
     };
@@ -483,9 +484,8 @@ pub(crate) fn bind_view(binder: &Binder<'_>, tree: &CreateViewTree) -> Result<Bo
     let stream = stream::plan_query(binder, planned, &relation)?;
     relation.columns = stream.columns;
     for (column, of) in relation.columns.iter_mut().filter(|column| !column.hidden).zip(types) {
-        (column.length, column.declared, column.scalar_type) =
-            (of.length, of.declared, of.scalar_type);
-        column.domain = of.domain;
+        let ColumnType { data_type, has_canonical_keys, .. } = column.ty.clone();
+        column.ty = ColumnType { data_type, has_canonical_keys, ..of.ty };
     }
     relation.key = stream.key;
     relation.time.derived = stream.watermarked;
@@ -535,8 +535,8 @@ fn check_kept_columns(
                 format!("cannot change name of view column \"{}\" to \"{}\"", old.name, new.name)
             }
             Some(new)
-                if new.data_type != old.data_type
-                    && today.get(position).is_none_or(|old| old.ty != new.data_type) =>
+                if new.ty.data_type != old.ty.data_type
+                    && today.get(position).is_none_or(|old| old.ty != new.ty.data_type) =>
             {
                 format!("cannot change data type of view column \"{}\"", old.name)
             }

@@ -137,9 +137,9 @@ impl FunctionCallers<'_> {
     }
 
     fn follow_type(&mut self, column: &mut ColumnDef, of: &Relation) -> Result<()> {
-        column.domain.iter_mut().try_for_each(|domain| self.follow_domain(domain, of))?;
+        column.ty.domain.iter_mut().try_for_each(|domain| self.follow_domain(domain, of))?;
         let mut fields =
-            column.declared.iter_mut().flat_map(|declared| &mut Arc::make_mut(declared).fields);
+            column.ty.declared.iter_mut().flat_map(|declared| &mut Arc::make_mut(declared).fields);
         fields.try_for_each(|field| self.follow_type(field, of))
     }
 

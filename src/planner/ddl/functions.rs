@@ -172,12 +172,12 @@ fn type_of(binder: &Binder<'_>, written: &ast::DataType) -> Result<arrow::dataty
     const HINT: &str = "User-defined types are not supported as arguments and results.";
     if written.to_string().contains(SEPARATOR) {
         let nested = binder.declared_type("", written)?;
-        let has_enum = nested.declared.is_some_and(|declared| declared.has_enum());
+        let has_enum = nested.ty.declared.is_some_and(|declared| declared.has_enum());
         return if has_enum {
             Err(Error::unsupported("an enum inside a STRUCT or MAP is not supported here")
                 .with_hint(HINT))
         } else {
-            Ok(nested.data_type)
+            Ok(nested.ty.data_type)
         };
     }
     arrow_type(written).map_err(|error| {

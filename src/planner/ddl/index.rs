@@ -190,7 +190,7 @@ fn bind_key(
 ) -> Result<IndexKey> {
     let (value, data_type) = match dml::without_parentheses(&tree.value) {
         ast::Expr::Identifier(name) => dml::visible_column(table, &folded(name))
-            .map(|at| (KeyPart::Column(at), table.columns[at].data_type.clone()))?,
+            .map(|at| (KeyPart::Column(at), table.columns[at].ty.data_type.clone()))?,
         other => dml::index_expr(binder, table, other)
             .map(|expr| (KeyPart::Expression(expr.clone()), expr.expr.data_type))?,
     };
@@ -215,7 +215,7 @@ pub(super) fn mirrored(columns: &[ColumnDef]) -> Vec<ColumnDef> {
         .map(|c| ColumnDef {
             hidden: c.hidden,
             nullable: c.nullable,
-            ..ColumnDef::new(&c.name, c.data_type.clone())
+            ..ColumnDef::new(&c.name, c.ty.data_type.clone())
         })
         .collect()
 }

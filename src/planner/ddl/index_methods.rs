@@ -123,7 +123,7 @@ pub(crate) fn dimensions(table: &Relation, key: &IndexKey) -> Result<usize> {
     let (what, length) = match &key.value {
         KeyPart::Column(at) => (
             format!("column \"{}\"", table.columns[*at].name),
-            table.columns[*at].dimensions().map(usize::from),
+            table.columns[*at].ty.dimensions().map(usize::from),
         ),
         KeyPart::Expression(value) => (
             format!("expression {}", value.sql),

@@ -18,32 +18,35 @@ use sqlparser::ast;
 
 /// The type that declares a column.
 pub(super) fn type_of(binder: &Binder<'_>, column: &ColumnDef) -> Result<ast::DataType> {
-    let mut element = &column.data_type;
+    let mut element = &column.ty.data_type;
     while let DataType::List(inner) = element {
         element = inner.data_type();
     }
     let (whole, own) = (
-        binder.type_text(&column.data_type, column.declared.as_deref()),
-        binder.type_text(element, column.declared.as_deref()),
+        binder.type_text(&column.ty.data_type, column.ty.declared.as_deref()),
+        binder.type_text(element, column.ty.declared.as_deref()),
     );
-    let modified =
-        match (column.length, column.declared.as_ref().and_then(|declared| declared.modifier())) {
-            _ if column.scalar_type.as_ref() == Some(column.sql_type().element()) => {
-                column.sql_type().element().to_string()
-            }
-            (Some(length), _) if *element == DataType::Utf8 => {
-                format!("{}({})", length.type_name(), length.chars)
-            }
-            (_, Some(precision)) => format!("{own}({precision})"),
-            _ => own.clone(),
-        };
+    let modified = match (
+        column.ty.length,
+        column.ty.declared.as_ref().and_then(|declared| declared.modifier()),
+    ) {
+        _ if column.ty.scalar_type.as_ref() == Some(column.ty.sql_type().element()) => {
+            column.ty.sql_type().element().to_string()
+        }
+        (Some(length), _) if *element == DataType::Utf8 => {
+            format!("{}({})", length.type_name(), length.chars)
+        }
+        (_, Some(precision)) => format!("{own}({precision})"),
+        _ => own.clone(),
+    };
     let text = match column
+        .ty
         .domain
         .as_ref()
         .and_then(|domain| binder.context.catalog.relations.get(&domain.of.id))
     {
         Some(domain) => {
-            domain.qualified_name() + if column.own_domain().is_some() { "" } else { "[]" }
+            domain.qualified_name() + if column.ty.own_domain().is_some() { "" } else { "[]" }
         }
         None => whole.replacen(&own, &modified, 1),
     };

@@ -200,8 +200,8 @@ impl Relocation<'_> {
             *text =
                 references::following(&text.as_str().into(), of, [self.before, &self.after]).text;
         }
-        column.domain.iter_mut().for_each(|domain| self.rewrite_domain(domain, of));
-        if let Some(declared) = column.declared.as_mut().map(Arc::make_mut) {
+        column.ty.domain.iter_mut().for_each(|domain| self.rewrite_domain(domain, of));
+        if let Some(declared) = column.ty.declared.as_mut().map(Arc::make_mut) {
             if !declared.name.is_empty() {
                 self.rename_type(&mut declared.name, declared.id.unwrap_or(of.id));
             }

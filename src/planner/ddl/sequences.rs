@@ -232,10 +232,10 @@ pub(super) fn of_column(
         );
         return Err(Error::user(SqlState::SYNTAX_ERROR, message));
     }
-    if !matches!(column.data_type, DataType::Int16 | DataType::Int32 | DataType::Int64) {
+    if !matches!(column.ty.data_type, DataType::Int16 | DataType::Int32 | DataType::Int64) {
         return Err(invalid("identity column type must be smallint, integer, or bigint".into()));
     }
-    let mut sequence = defined(&numbered.options, None, column.data_type.clone())?;
+    let mut sequence = defined(&numbered.options, None, column.ty.data_type.clone())?;
     sequence.owner = Some((table.id, column.name.clone()));
     let is_taken = |name: &str| {
         binder.context.catalog.find_any(&table.schema_name, name).is_some()

@@ -57,7 +57,7 @@ pub(super) fn sink_planned(
     }
     relation.columns = query_columns(&planned);
     // They become part of the plan, which must equal that of an earlier release.
-    relation.columns.iter_mut().for_each(|column| column.scalar_type = None);
+    relation.columns.iter_mut().for_each(|column| column.ty.scalar_type = None);
     relation.set_spec(Some(ConnectorSpec { columns: relation.columns.clone(), ..spec }));
     Ok(planned)
 }
@@ -151,8 +151,9 @@ fn into_table(
     for (field, column) in
         planned.output().fields().iter().zip(columns.iter().map(|at| &table.columns[*at]))
     {
-        if !is_assignable(field.data_type(), &column.data_type, false) {
-            let (to, from) = (pg_types::name(&column.data_type), pg_types::name(field.data_type()));
+        if !is_assignable(field.data_type(), &column.ty.data_type, false) {
+            let (to, from) =
+                (pg_types::name(&column.ty.data_type), pg_types::name(field.data_type()));
             let message = format!(
                 "column \"{}\" is of type {to} but expression is of type {from}",
                 column.name

@@ -112,7 +112,7 @@ fn watermark(
     };
     let column =
         relation.columns.iter().position(|column| column.name == name.name).ok_or_else(missing)?;
-    let ty = &relation.columns[column].data_type;
+    let ty = &relation.columns[column].ty.data_type;
     if !is_time(ty) {
         let message = format!(
             "a watermark is for a timestamp, date or integer column, not one of type {}",
@@ -173,7 +173,7 @@ pub(super) fn alter_options(
             format!("{} \"{}\" has no watermark", relation.kind().name(), relation.name),
         ));
     };
-    let ty = &relation.columns[def.column].data_type;
+    let ty = &relation.columns[def.column].ty.data_type;
     set_options(
         binder,
         def,
@@ -279,7 +279,7 @@ pub(super) fn replay_late_rows(
     let names: Vec<String> = columns().map(|column| quoted(&column.name)).collect();
     let row = with_current_keys(&from, "e.\"row\"::jsonb")?;
     let typed: Vec<String> = columns()
-        .map(|column| format!("{} {}", quoted(&column.name), column.type_name()))
+        .map(|column| format!("{} {}", quoted(&column.name), column.ty.type_name()))
         .collect();
     let text = format!(
         "INSERT INTO {}.{} ({}) SELECT r.* FROM (SELECT \"row\" FROM eddy_catalog.errors WHERE \

@@ -2,6 +2,7 @@
 
 use super::create;
 use arrow::datatypes::DataType;
+use eddyline_protocol::ColumnType;
 use eddyline_protocol::catalog::{CatalogChange, DEFAULT_SCHEMA};
 use eddyline_protocol::constraint::CheckConstraint;
 use eddyline_protocol::declared_type::DeclaredType;
@@ -62,12 +63,12 @@ pub(crate) fn bind_create(
     name: &ast::ObjectName,
     representation: Option<&Representation>,
 ) -> Result<BoundStatement> {
-    let mut column = match representation {
+    let mut ty = match representation {
         Some(Representation::Enum { labels }) => {
             let labels = Some(checked(labels.iter().map(|label| label.value.clone()).collect())?);
-            ColumnDef {
+            ColumnType {
                 declared: Some(Arc::new(DeclaredType { labels, ..DeclaredType::default() })),
-                ..ColumnDef::new("", DataType::Utf8)
+                ..ColumnType::new(DataType::Utf8)
             }
         }
         Some(Representation::Composite { attributes }) => {
@@ -84,8 +85,8 @@ pub(crate) fn bind_create(
         }
     };
     let mut relation = new_type(binder, name)?;
-    Arc::make_mut(column.declared.get_or_insert_default()).name = display_name(&relation);
-    relation.columns = vec![ColumnDef { hidden: true, ..column }];
+    Arc::make_mut(ty.declared.get_or_insert_default()).name = display_name(&relation);
+    relation.columns = vec![ColumnDef { hidden: true, ..ColumnDef::of_type("", ty) }];
     // The replacement of a function that a field's domain calls must reach the views that cast to
     // this type.
     let is_dependent_type =
@@ -127,7 +128,7 @@ pub(super) fn bind_domain(
     }
     let mut relation = new_type(binder, name)?;
     let base = super::create::column(binder, tree)?;
-    if base.domain.iter().flat_map(|domain| domain.lineage()).count() >= MAX_DOMAIN_DEPTH {
+    if base.ty.domain.iter().flat_map(|domain| domain.lineage()).count() >= MAX_DOMAIN_DEPTH {
         return Err(Error::user(
             SqlState::LIMIT_EXCEEDED,
             format!("domains can be nested at most {MAX_DOMAIN_DEPTH} deep"),
@@ -172,19 +173,21 @@ pub(super) fn bind_domain(
             text: references::qualified(expr, &relation.schema_name, catalog, &[]),
             references: expr.references.clone(),
         }),
-        None => base.own_domain().and_then(|parent| parent.default.clone()),
+        None => base.ty.own_domain().and_then(|parent| parent.default.clone()),
     };
     relation.depends_on = binder.reads.borrow().iter().copied().chain(sequences).collect();
     let domain = DomainType {
         of: UserType { id: relation.id, name: display_name(&relation) },
-        parent: base.domain.clone(),
-        data_type: base.data_type.clone(),
+        parent: base.ty.domain.clone(),
+        data_type: base.ty.data_type.clone(),
         default,
         is_required: tree.not_null,
         checks,
     };
-    relation.columns =
-        vec![ColumnDef { hidden: true, domain: Some(Arc::new(domain)), ..base.with_same_type("") }];
+    relation.columns = vec![ColumnDef {
+        hidden: true,
+        ..ColumnDef::of_type("", ColumnType { domain: Some(Arc::new(domain)), ..base.ty.clone() })
+    }];
     Ok(DdlStatement::new(
         "CREATE DOMAIN",
         super::create::created(relation, None, false, Vec::new()).into_steps(),
@@ -204,7 +207,7 @@ pub(crate) fn bind_alter(binder: &Binder<'_>, alter: &ast::AlterType) -> Result<
         return Err(unsupported("ALTER TYPE ... RENAME VALUE"));
     };
     let found = binder.declared_type("", &ast::DataType::Custom(name.clone(), Vec::new()))?;
-    let found = found.declared.filter(|_| found.domain.is_none());
+    let found = found.ty.declared.filter(|_| found.ty.domain.is_none());
     let not_an_enum = || Error::user(SqlState::WRONG_OBJECT_TYPE, format!("{name} is not an enum"));
     let (relation, mut labels) =
         found.and_then(|found| found.id.zip(found.labels.clone())).ok_or_else(not_an_enum)?;
@@ -239,7 +242,7 @@ pub(crate) fn bind_alter(binder: &Binder<'_>, alter: &ast::AlterType) -> Result<
 pub(super) fn check_unused(binder: &Binder<'_>, dropped: &[Arc<Relation>]) -> Result<()> {
     for of in dropped.iter().filter(|relation| relation.kind() == RelationKind::Type) {
         let uses = |user: &&Arc<Relation>| {
-            user.columns.iter().any(|c| c.uses_type(of.id))
+            user.columns.iter().any(|c| c.ty.uses_type(of.id))
                 && dropped.iter().all(|gone| gone.id != user.id)
         };
         if let Some(user) = binder.context.catalog.relations.values().find(uses) {
@@ -262,14 +265,15 @@ pub(super) fn check_unused(binder: &Binder<'_>, dropped: &[Arc<Relation>]) -> Re
 /// Rejects domains that nothing would enforce. Also rejects a generated column that reads an enum,
 /// because its plan would not see labels added later.
 pub(crate) fn check_columns(binder: &Binder<'_>, relation: &Relation) -> Result<()> {
-    if relation.columns.iter().any(ColumnDef::has_domain_constraints)
+    if relation.columns.iter().any(|column| column.ty.has_domain_constraints())
         && relation.spec().is_some_and(|spec| !spec.is_pushed())
     {
         return Err(unsupported("a domain with constraints in a relation with a connector")
             .with_hint("Use its base type."));
     }
-    let has_enum =
-        |column: &ColumnDef| column.declared.as_ref().is_some_and(|declared| declared.has_enum());
+    let has_enum = |column: &ColumnDef| {
+        column.ty.declared.as_ref().is_some_and(|declared| declared.has_enum())
+    };
     if !relation.columns.iter().any(has_enum) {
         return Ok(());
     }

@@ -39,7 +39,7 @@ pub(super) fn planned(
         return Ok(plain);
     }
     Ok(Expr {
-        text: format!("{FITTED}{} AS {})", plain.text, column.sql_type()),
+        text: format!("{FITTED}{} AS {})", plain.text, column.ty.sql_type()),
         ..encode_expr(&fitted, input)?
     })
 }
@@ -54,7 +54,7 @@ pub(super) fn null_checks(relation: &Relation, rows: &Schema) -> Result<Vec<Expr
             CHECKED,
             vec![
                 ident(&column.name),
-                null(&column.data_type)?,
+                null(&column.ty.data_type)?,
                 lit(Vec::<u8>::new()),
                 lit(message),
             ],

@@ -12,7 +12,7 @@ pub(crate) fn distribution(columns: &[ColumnDef], key: &[usize]) -> Vec<usize> {
     key.iter()
         .copied()
         .take_while(|at| {
-            !columns[*at].has_canonical_keys || hashes_by_value(&columns[*at].data_type)
+            !columns[*at].ty.has_canonical_keys || hashes_by_value(&columns[*at].ty.data_type)
         })
         .collect()
 }
@@ -46,7 +46,7 @@ pub(super) fn set_equality(graph: &mut FragmentGraph, columns: &[ColumnDef]) {
         .filter(|table| table.id == MAIN_TABLE)
         .flat_map(|table| &mut table.key)
     {
-        key.is_canonical = columns[key.column].has_canonical_keys;
+        key.is_canonical = columns[key.column].ty.has_canonical_keys;
     }
 }
 
@@ -58,7 +58,7 @@ fn tells_scales_apart(plan: &StreamPlan) -> bool {
             .key
             .iter()
             .map(|at| &relation.columns[*at])
-            .any(|of| of.data_type == NUMERIC && !of.has_canonical_keys),
+            .any(|of| of.ty.data_type == NUMERIC && !of.ty.has_canonical_keys),
         _ => plan.inputs.iter().any(tells_scales_apart),
     }
 }
@@ -68,7 +68,7 @@ impl PlannedJob {
     pub(super) fn with_canonical_numbers(mut self) -> Self {
         let is_unique = !tells_scales_apart(&self.tree);
         for (at, column) in self.columns.iter_mut().enumerate() {
-            column.has_canonical_keys = column.data_type == NUMERIC
+            column.ty.has_canonical_keys = column.ty.data_type == NUMERIC
                 && !self.key.is_empty()
                 && (is_unique || !self.key.contains(&at));
         }

@@ -223,7 +223,7 @@ impl StreamPlanner<'_> {
         let schema: Vec<Field> = columns
             .iter()
             .map(|c| &relation.columns[*c])
-            .map(|c| Field::new(&c.name, c.data_type.clone(), c.nullable))
+            .map(|c| Field::new(&c.name, c.ty.data_type.clone(), c.nullable))
             .collect();
         let append_only = relation.append_only;
         let op = StreamOp::Backfill { relation: relation.clone(), columns: columns.clone() };

@@ -166,10 +166,10 @@ impl InputRewirer<'_> {
         self.require(found.is_some() || !column.hidden, "has another key")?;
         let at = found.ok_or_else(|| obstacle("is gone"))?;
         let new = &self.new.relation.columns[at];
-        if (&new.data_type, new.length, &new.declared)
-            != (&column.data_type, column.length, &column.declared)
+        if (&new.ty.data_type, new.ty.length, &new.ty.declared)
+            != (&column.ty.data_type, column.ty.length, &column.ty.declared)
             && !column.hidden
-            || new.data_type != column.data_type
+            || new.ty.data_type != column.ty.data_type
         {
             return Err(obstacle("has another type"));
         }

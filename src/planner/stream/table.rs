@@ -11,6 +11,7 @@ use datafusion::logical_expr::{Expr as Logical, lit};
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::processing_time::PROCTIME;
 use eddyline_expr::walk::WalkTree;
+use eddyline_protocol::ColumnType;
 use eddyline_protocol::catalog::IndexDef;
 use eddyline_protocol::constraint::{IndexMethod, KeyPart, RowExpr};
 use eddyline_protocol::plan::{LateColumn, MaterializeMode, MaterializeNode, Parallelism};
@@ -73,8 +74,11 @@ pub(crate) fn source_plan(
         .spec()
         .ok_or_else(|| Error::internal(format!("{} has no connector", relation.name)))?;
     let need_key = need_key && !spec.retracts();
-    let mut schema: Vec<Field> =
-        spec.columns.iter().map(|c| Field::new(&c.name, c.data_type.clone(), c.nullable)).collect();
+    let mut schema: Vec<Field> = spec
+        .columns
+        .iter()
+        .map(|c| Field::new(&c.name, c.ty.data_type.clone(), c.nullable))
+        .collect();
     // Columns that a table got by ALTER TABLE come after its row id.
     let row_id = relation
         .columns
@@ -103,7 +107,7 @@ pub(crate) fn source_plan(
     for column in relation.columns.iter().filter(|c| {
         !c.hidden || c.generated.is_some() || c.is_reserved() || (need_key && c.is_row_id())
     }) {
-        let field = Field::new(&column.name, column.data_type.clone(), column.nullable);
+        let field = Field::new(&column.name, column.ty.data_type.clone(), column.nullable);
         match &column.generated {
             // As in the rows that were stored before it.
             None if column.is_reserved() => {
@@ -255,7 +259,7 @@ pub(crate) fn plan_index(
     of: &IndexDef,
 ) -> Result<PlannedJob> {
     let schema: Vec<Field> =
-        table.columns.iter().map(|c| Field::new(&c.name, c.data_type.clone(), true)).collect();
+        table.columns.iter().map(|c| Field::new(&c.name, c.ty.data_type.clone(), true)).collect();
     let op =
         StreamOp::Backfill { relation: table.clone(), columns: (0..table.columns.len()).collect() };
     let mut rows = StreamPlan {
@@ -289,13 +293,16 @@ pub(crate) fn plan_index(
         let is_exact = table
             .columns
             .iter()
-            .any(|column| has_variants(&column.data_type) && !column.has_canonical_keys);
+            .any(|column| has_variants(&column.ty.data_type) && !column.ty.has_canonical_keys);
         let column = |part: KeyPart| match part {
             KeyPart::Column(column) => table.columns[column].clone(),
             KeyPart::Expression(RowExpr { expr, .. }) => {
                 let has_canonical_keys = expr.data_type == NUMERIC
                     || of.details.is_unique && !is_exact && has_variants(&expr.data_type);
-                ColumnDef { has_canonical_keys, ..ColumnDef::new("", expr.data_type) }
+                ColumnDef::of_type(
+                    "",
+                    ColumnType { has_canonical_keys, ..ColumnType::new(expr.data_type) },
+                )
             }
         };
         columns = parts.clone().map(column).collect();

@@ -105,7 +105,7 @@ impl ConnectorSpec {
 
     /// The type that a model call returns.
     pub fn model_result_type(&self) -> DataType {
-        self.chat_result().map_or_else(vector::data_type, |result| result.data_type.clone())
+        self.chat_result().map_or_else(vector::data_type, |result| result.ty.data_type.clone())
     }
 }
 

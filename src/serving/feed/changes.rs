@@ -157,7 +157,7 @@ pub(super) fn visible(reader: &RelationReader) -> Result<(SchemaRef, Vec<usize>)
         .filter(|c| !reader.relation().columns[*c].hidden)
         .collect();
     let stored = reader.schema();
-    let field = |at: &usize| match reader.relation().columns[*at].scalar_type {
+    let field = |at: &usize| match reader.relation().columns[*at].ty.scalar_type {
         // See `Catalog::label_text_views`.
         Some(eddyline_types::SqlType::Text)
             if *stored.field(*at).data_type() == DataType::Utf8View =>

@@ -184,7 +184,8 @@ pub struct ResolvedForeignKey {
 
 /// Casts values to the columns' types. A value that does not fit matches no row.
 fn converted(values: Vec<ArrayRef>, table: &Relation, columns: &[usize]) -> Result<Vec<ArrayRef>> {
-    let convert = |(values, column): (ArrayRef, &usize)| match &table.columns[*column].data_type {
+    let convert = |(values, column): (ArrayRef, &usize)| match &table.columns[*column].ty.data_type
+    {
         to if to.is_integer() && values.data_type().is_integer() => {
             Ok(arrow::compute::cast(&values, to)?)
         }

@@ -15,12 +15,12 @@ use std::sync::Arc;
 pub fn fit(relation: &Relation, kind: DmlKind, rows: RecordBatch) -> Result<RecordBatch> {
     if kind == DmlKind::Delete
         || relation.columns.iter().all(|c| {
-            c.length.is_none()
-                && c.declared.is_none()
-                && c.domain.is_none()
+            c.ty.length.is_none()
+                && c.ty.declared.is_none()
+                && c.ty.domain.is_none()
                 && !is_bpchar(c)
-                && c.interval_fields().is_none()
-                && c.numeric_modifier().is_none()
+                && c.ty.interval_fields().is_none()
+                && c.ty.numeric_modifier().is_none()
         })
     {
         return Ok(rows);
@@ -42,18 +42,20 @@ pub fn fit(relation: &Relation, kind: DmlKind, rows: RecordBatch) -> Result<Reco
 }
 
 fn is_bpchar(column: &ColumnDef) -> bool {
-    matches!(column.scalar_type, Some(eddyline_types::SqlType::Char(None)))
+    matches!(column.ty.scalar_type, Some(eddyline_types::SqlType::Char(None)))
 }
 
 fn check_domains(column: &ArrayRef, definition: &ColumnDef) -> Result<()> {
-    for (of, condition, message) in definition.domain.iter().flat_map(|domain| domain.constraints())
+    for (of, condition, message) in
+        definition.ty.domain.iter().flat_map(|domain| domain.constraints())
     {
         eddyline_expr::functions::domains::check(column, of, condition, &message)?;
     }
     let Some(declared) = definition
+        .ty
         .declared
         .as_ref()
-        .filter(|of| of.fields.iter().any(ColumnDef::has_domain_constraints))
+        .filter(|of| of.fields.iter().any(|column| column.ty.has_domain_constraints()))
     else {
         return Ok(());
     };
@@ -72,15 +74,17 @@ fn check_domains(column: &ArrayRef, definition: &ColumnDef) -> Result<()> {
 
 fn conforming(column: &ArrayRef, definition: &ColumnDef) -> Result<ArrayRef> {
     let column = &definition
+        .ty
         .interval_fields()
         .map_or_else(|| Ok(column.clone()), |fields| fields.truncate(column))?;
-    if let Some((precision, scale)) = definition.numeric_modifier() {
+    if let Some((precision, scale)) = definition.ty.numeric_modifier() {
         return eddyline_expr::functions::fit_numbers(column, precision, scale);
     }
-    let Some(declared) = &definition.declared else {
-        let is_char = matches!(definition.sql_type().element(), eddyline_types::SqlType::Char(_));
+    let Some(declared) = &definition.ty.declared else {
+        let is_char =
+            matches!(definition.ty.sql_type().element(), eddyline_types::SqlType::Char(_));
         let length =
-            definition.length.map(|length| TextLength { blanks_ignored: is_char, ..length });
+            definition.ty.length.map(|length| TextLength { blanks_ignored: is_char, ..length });
         return length.map_or_else(
             || Ok(column.clone()),
             |length| map_elements(column, &|texts| fitted(texts, length)),

@@ -271,7 +271,7 @@ pub fn with_row_id(relation: &Relation, rows: &RecordBatch) -> Result<RecordBatc
     if let Some(position) = row_id_column(relation) {
         columns.insert(
             position.min(columns.len()),
-            new_null_array(&relation.columns[position].data_type, rows.num_rows()),
+            new_null_array(&relation.columns[position].ty.data_type, rows.num_rows()),
         );
     }
     if columns.len() == relation.columns.len() {
@@ -322,7 +322,7 @@ fn insert(
     if let Some(position) = row_id {
         columns.insert(
             position,
-            new_null_array(&relation.columns[position].data_type, rows.num_rows()),
+            new_null_array(&relation.columns[position].ty.data_type, rows.num_rows()),
         );
     }
     let rows = match row_id {
@@ -473,7 +473,7 @@ fn order_by_key(relation: &Relation, rows: &RecordBatch) -> Result<KeyOrder> {
 /// Bytes that are equal for the values that a table takes as one key.
 fn key_bytes(relation: &Relation, key: &[ArrayRef]) -> Result<BinaryArray> {
     let field = |(values, at): (&ArrayRef, &usize)| KeyField {
-        is_canonical: relation.columns[*at].has_canonical_keys,
+        is_canonical: relation.columns[*at].ty.has_canonical_keys,
         ..KeyField::ascending(values.data_type().clone())
     };
     KeyCodec::new(key.iter().zip(&relation.key).map(field).collect())?
@@ -568,7 +568,7 @@ mod tests {
     #[test]
     fn texts_that_are_too_long_are_refused_unless_only_blanks_are() {
         let mut relation = relation(vec![0]);
-        relation.columns[1].length =
+        relation.columns[1].ty.length =
             Some(eddyline_protocol::TextLength { chars: 2, blanks_ignored: false });
         let insert = |text| {
             from_given(

@@ -77,7 +77,7 @@ fn definition_tag(relation: &Relation) -> String {
     relation
         .columns
         .iter()
-        .for_each(|column| (&column.name, &column.data_type, column.hidden).hash(&mut hasher));
+        .for_each(|column| (&column.name, &column.ty.data_type, column.hidden).hash(&mut hasher));
     format!("{}-{:x}", relation.id, hasher.finish())
 }
 

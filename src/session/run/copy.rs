@@ -279,7 +279,7 @@ pub(crate) async fn new_rows(
         .iter()
         .chain(copy.numbered.iter().map(|(column, _)| column))
         .map(|c| {
-            Field::new(&relation.columns[*c].name, relation.columns[*c].data_type.clone(), true)
+            Field::new(&relation.columns[*c].name, relation.columns[*c].ty.data_type.clone(), true)
         })
         .collect();
     let mut sent: Vec<ArrayRef> = rows

@@ -122,7 +122,7 @@ impl ForeignKeyAction {
             new[*column] = match (self.kind, &self.successors) {
                 (ReferentialAction::Cascade, None) => return from_delete(&rows),
                 (ReferentialAction::Cascade, Some((old, new))) => {
-                    assign(&self.successor(&rows, old, new, part)?, &definition.data_type)?
+                    assign(&self.successor(&rows, old, new, part)?, &definition.ty.data_type)?
                 }
                 (ReferentialAction::SetDefault, _) => {
                     let default = eddyline_sql::column_default(
@@ -133,7 +133,7 @@ impl ForeignKeyAction {
                     CompiledExpr::compile(&default.bytes, rows.schema_ref())?
                         .evaluate_strict(&rows)?
                 }
-                _ => new_null_array(&definition.data_type, rows.num_rows()),
+                _ => new_null_array(&definition.ty.data_type, rows.num_rows()),
             };
         }
         let changes = cancel.race(from_update(&point, child, &rows, new)).await?;

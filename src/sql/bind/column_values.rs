@@ -24,7 +24,7 @@ pub fn column_default(
     schema: &str,
     column: &ColumnDef,
 ) -> Result<eddyline_protocol::Expr> {
-    let default = column.default.as_ref().or_else(|| column.own_domain()?.default.as_ref());
+    let default = column.default.as_ref().or_else(|| column.ty.own_domain()?.default.as_ref());
     let text = default.map_or_else(
         || "NULL".to_owned(),
         |expr| references::qualified(expr, schema, catalog, &[]),
@@ -126,16 +126,16 @@ pub fn fitted(
     column: &ColumnDef,
     mut value: Logical,
 ) -> Result<Logical> {
-    let has_modifier = column.length.is_some()
-        || column.interval_fields().is_some()
-        || column.declared.as_ref().is_some_and(|declared| declared.modifier().is_some());
+    let has_modifier = column.ty.length.is_some()
+        || column.ty.interval_fields().is_some()
+        || column.ty.declared.as_ref().is_some_and(|declared| declared.modifier().is_some());
     // Rounding a processing time down could put it behind its watermark.
     let follows_clock = || relation.time.watermark.is_some() && is_processing_time(column);
     if column.hidden || !has_modifier || follows_clock() {
         return Ok(value);
     }
-    let declared = column.sql_type();
-    if let Some(length) = column.length {
+    let declared = column.ty.sql_type();
+    if let Some(length) = column.ty.length {
         let (schema, result) =
             (value_schema(&DataType::Utf8)?, ColumnDef::new("fits", DataType::Boolean));
         let fits = stored_expr(
@@ -158,7 +158,7 @@ pub fn fitted(
     }
     let cast = stored_expr(
         &format!("CAST(value AS {declared})"),
-        &value_schema(&column.data_type)?,
+        &value_schema(&column.ty.data_type)?,
         column,
         catalog,
         true,

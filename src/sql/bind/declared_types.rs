@@ -5,6 +5,7 @@ use super::query::refuse;
 use super::{Binder, parse_stored_expr, types};
 use crate::parse::nested_types::SEPARATOR;
 use arrow::datatypes::{DataType, Field};
+use eddyline_protocol::ColumnType;
 use eddyline_protocol::declared_type::DeclaredType;
 use eddyline_protocol::{ColumnDef, RelationKind, TextLength};
 use eddyline_types::{Error, Result, SqlState, SqlType, map, sql_types, vector};
@@ -35,11 +36,14 @@ fn fits(data_type: &DataType, depth: usize, budget: &mut std::ops::Range<usize>)
     }
 }
 
-/// An unnamed column of an anonymous composite type.
-pub fn composite(fields: Vec<ColumnDef>) -> Result<ColumnDef> {
+/// An anonymous composite type.
+pub fn composite(fields: Vec<ColumnDef>) -> Result<ColumnType> {
     refuse(&[(fields.is_empty(), "a type without fields")])?;
     let data_type = DataType::Struct(
-        fields.iter().map(|field| Field::new(&field.name, field.data_type.clone(), true)).collect(),
+        fields
+            .iter()
+            .map(|field| Field::new(&field.name, field.ty.data_type.clone(), true))
+            .collect(),
     );
     if !fits(&data_type, 0, &mut (0..MAX_FIELDS)) {
         return Err(too_complex());
@@ -51,34 +55,34 @@ pub fn composite(fields: Vec<ColumnDef>) -> Result<ColumnDef> {
             format!("column \"{}\" specified more than once", twice.name),
         ));
     }
-    Ok(ColumnDef {
+    Ok(ColumnType {
         declared: Some(Arc::new(DeclaredType { fields, ..DeclaredType::default() })),
-        ..ColumnDef::new("", data_type)
+        ..ColumnType::new(data_type)
     })
 }
 
 impl Binder<'_> {
     /// A nullable column of a type.
     pub fn declared_type(&self, name: &str, sql: &Sql) -> Result<ColumnDef> {
-        let column = self.type_at(sql, 0)?;
-        let has_canonical_keys = eddyline_types::key::has_variants(&column.data_type);
-        Ok(ColumnDef { name: name.to_owned(), has_canonical_keys, ..column })
+        let ty = self.type_at(sql, 0)?;
+        let has_canonical_keys = eddyline_types::key::has_variants(&ty.data_type);
+        Ok(ColumnDef::of_type(name, ColumnType { has_canonical_keys, ..ty }))
     }
 
-    fn type_at(&self, sql: &Sql, depth: usize) -> Result<ColumnDef> {
-        let column = self.stored_type(sql, depth)?;
+    fn type_at(&self, sql: &Sql, depth: usize) -> Result<ColumnType> {
+        let ty = self.stored_type(sql, depth)?;
         let is_lost = |written: &SqlType| {
             if let SqlType::QualifiedInterval(..) = written.element() {
                 return true;
             }
-            column.declared.is_none() && *written != column.sql_type()
+            ty.declared.is_none() && *written != ty.sql_type()
         };
         let lost =
             types::builtin_type(sql).ok().filter(is_lost).map(|written| written.element().clone());
-        Ok(ColumnDef { scalar_type: lost.or(column.scalar_type), ..column })
+        Ok(ColumnType { scalar_type: lost.or(ty.scalar_type), ..ty })
     }
 
-    fn stored_type(&self, sql: &Sql, depth: usize) -> Result<ColumnDef> {
+    fn stored_type(&self, sql: &Sql, depth: usize) -> Result<ColumnType> {
         match (sql, types::arrow_type(sql)) {
             _ if depth > MAX_DEPTH => Err(too_complex()),
             (
@@ -91,7 +95,7 @@ impl Binder<'_> {
                 let element = self.type_at(inner, depth + 1)?;
                 let length =
                     element.length.map(|length| TextLength { blanks_ignored: false, ..length });
-                Ok(ColumnDef {
+                Ok(ColumnType {
                     data_type: DataType::new_list(element.data_type, true),
                     length,
                     ..element
@@ -100,13 +104,13 @@ impl Binder<'_> {
             (Sql::Custom(name, modifiers), Ok(of)) if vector::is_vector(&of) => {
                 match types::dimensions(vector::precision(&of), modifiers)? {
                     // A user's type of this name comes first.
-                    None => Ok(self.user_type(name)?.unwrap_or_else(|| ColumnDef::new("", of))),
-                    dimensions => Ok(ColumnDef {
+                    None => Ok(self.user_type(name)?.unwrap_or_else(|| ColumnType::new(of))),
+                    dimensions => Ok(ColumnType {
                         declared: Some(Arc::new(DeclaredType {
                             dimensions,
                             ..DeclaredType::default()
                         })),
-                        ..ColumnDef::new("", of)
+                        ..ColumnType::new(of)
                     }),
                 }
             }
@@ -126,19 +130,17 @@ impl Binder<'_> {
             ) => {
                 let declared =
                     DeclaredType { precision: Some(*digits as u8), ..DeclaredType::default() };
-                Ok(ColumnDef { declared: Some(Arc::new(declared)), ..ColumnDef::new("", of?) })
+                Ok(ColumnType { declared: Some(Arc::new(declared)), ..ColumnType::new(of?) })
             }
-            (_, of) => {
-                Ok(ColumnDef { length: types::text_length(sql)?, ..ColumnDef::new("", of?) })
-            }
+            (_, of) => Ok(ColumnType { length: types::text_length(sql)?, ..ColumnType::new(of?) }),
         }
     }
 
-    fn nested_type(&self, parts: &[&str], depth: usize) -> Result<ColumnDef> {
+    fn nested_type(&self, parts: &[&str], depth: usize) -> Result<ColumnType> {
         let part =
             |name: &str, text: &str| match parse_stored_expr(&format!("CAST(NULL AS {text})")) {
                 Ok(ast::Expr::Cast { data_type, array: false, .. }) => {
-                    Ok(ColumnDef { name: name.to_owned(), ..self.type_at(&data_type, depth + 1)? })
+                    Ok(ColumnDef::of_type(name, self.type_at(&data_type, depth + 1)?))
                 }
                 _ => Err(Error::user(
                     SqlState::SYNTAX_ERROR,
@@ -156,16 +158,16 @@ impl Binder<'_> {
                 let (key, value) = (part("key", key)?, part("value", value)?);
                 let pair = composite(vec![key.clone(), value.clone()])?.declared;
                 refuse(&[(pair.as_ref().is_some_and(|pair| pair.has_enum()), "an enum in a map")])?;
-                Ok(ColumnDef {
+                Ok(ColumnType {
                     declared: pair,
-                    ..ColumnDef::new("", map::of(key.data_type, value.data_type)?)
+                    ..ColumnType::new(map::of(key.ty.data_type, value.ty.data_type)?)
                 })
             }
             _ => Err(Error::user(SqlState::SYNTAX_ERROR, "MAP takes a key type and a value type")),
         }
     }
 
-    fn user_type(&self, name: &ast::ObjectName) -> Result<Option<ColumnDef>> {
+    fn user_type(&self, name: &ast::ObjectName) -> Result<Option<ColumnType>> {
         let is_type = self
             .find(&self.qualified(name)?)
             .is_some_and(|relation| relation.kind() == RelationKind::Type);
@@ -173,7 +175,7 @@ impl Binder<'_> {
     }
 
     /// A type of CREATE TYPE, or the row type of a table or view.
-    fn named_type(&self, name: &ast::ObjectName) -> Result<Option<ColumnDef>> {
+    fn named_type(&self, name: &ast::ObjectName) -> Result<Option<ColumnType>> {
         if self.find(&self.qualified(name)?).is_none_or(|relation| relation.columns.is_empty()) {
             return Ok(None);
         }
@@ -186,18 +188,18 @@ impl Binder<'_> {
                     .columns
                     .iter()
                     .filter(|column| !column.hidden)
-                    .map(|column| column.with_same_type(&column.name))
+                    .map(|column| ColumnDef::of_type(&column.name, column.ty.clone()))
                     .collect(),
             )
             .map(Some);
         }
         self.reads.borrow_mut().insert(relation.id);
-        let mut column = relation.columns[0].with_same_type("");
-        match &mut column.domain {
+        let mut ty = relation.columns[0].ty.clone();
+        match &mut ty.domain {
             Some(domain) => Arc::make_mut(domain).of.id = relation.id,
-            None => Arc::make_mut(column.declared.get_or_insert_default()).id = Some(relation.id),
+            None => Arc::make_mut(ty.declared.get_or_insert_default()).id = Some(relation.id),
         }
-        Ok(Some(column))
+        Ok(Some(ty))
     }
 
     /// The SQL from which [`Binder::declared_type`] gives a type back, without text lengths.
@@ -212,7 +214,7 @@ impl Binder<'_> {
                 format!("{}.{}", quoted(&named.schema_name), quoted(&named.name))
             }
             (DataType::Struct(fields), ..) if sql_types::is_composite(data_type) => {
-                let inner = |at: usize| declared?.fields.get(at)?.declared.as_deref();
+                let inner = |at: usize| declared?.fields.get(at)?.ty.declared.as_deref();
                 let fields = fields.iter().enumerate().map(|(at, f)| {
                     format!("{} {}", quoted(f.name()), self.type_text(f.data_type(), inner(at)))
                 });

@@ -397,7 +397,7 @@ pub fn with_references(
     };
     new.expressions_mut().into_iter().for_each(&mut record);
     if old.as_domain().is_some() {
-        new.columns[0].domain.iter_mut().flat_map(DomainType::expressions_mut).for_each(record);
+        new.columns[0].ty.domain.iter_mut().flat_map(DomainType::expressions_mut).for_each(record);
     }
     has_gained.then_some(new)
 }

@@ -130,7 +130,7 @@ fn filled_column(
     })?;
     let (fits, ours) = match content {
         ColumnContent::Column(at) => {
-            (of.takes(&sink.columns[at].sql_type()), sink.columns[at].sql_type().to_string())
+            (of.takes(&sink.columns[at].ty.sql_type()), sink.columns[at].ty.sql_type().to_string())
         }
         ColumnContent::Version => (
             matches!(of, ClickHouseType::Number { bytes: 8.., digits: None, .. }),

@@ -91,8 +91,8 @@ impl FieldGenerator {
             other => return Err(invalid(&name("kind"), other, "'random' or 'sequence'")),
         };
         let mut generated = column.clone();
-        if matches!(generated.data_type, NUMERIC | LEGACY_NUMERIC) {
-            generated.data_type = NUMBERS;
+        if matches!(generated.ty.data_type, NUMERIC | LEGACY_NUMERIC) {
+            generated.ty.data_type = NUMBERS;
         }
         let kind = if sequence {
             Self::sequence(&generated, options, &name)?
@@ -100,9 +100,9 @@ impl FieldGenerator {
             Self::random(&generated, options, &name)?
         };
         Ok(FieldGenerator {
-            data_type: generated.data_type,
-            column_type: column.data_type.clone(),
-            modifier: column.numeric_modifier(),
+            data_type: generated.ty.data_type,
+            column_type: column.ty.data_type.clone(),
+            modifier: column.ty.numeric_modifier(),
             seed,
             kind,
         })
@@ -114,7 +114,7 @@ impl FieldGenerator {
         name: &dyn Fn(&str) -> String,
     ) -> Result<GeneratorKind> {
         let numeric = matches!(
-            column.data_type,
+            column.ty.data_type,
             DataType::Int16
                 | DataType::Int32
                 | DataType::Int64
@@ -123,7 +123,7 @@ impl FieldGenerator {
                 | DataType::Decimal128(..)
         );
         if !numeric {
-            let type_name = column.type_name();
+            let type_name = column.ty.type_name();
             return Err(invalid(
                 &name("kind"),
                 "sequence",
@@ -132,8 +132,8 @@ impl FieldGenerator {
         }
         let start = options.parse::<i64>(&name("start"), "a whole number")?.unwrap_or(0);
         let end = options.parse::<i64>(&name("end"), "a whole number")?;
-        let most = integer_range(&column.data_type).map_or(i64::MAX, |(_, most)| most);
-        let least = integer_range(&column.data_type).map_or(i64::MIN, |(least, _)| least);
+        let most = integer_range(&column.ty.data_type).map_or(i64::MAX, |(_, most)| most);
+        let least = integer_range(&column.ty.data_type).map_or(i64::MIN, |(least, _)| least);
         if let Some(outside) =
             [Some(start), end].into_iter().flatten().find(|v| *v < least || *v > most)
         {
@@ -149,7 +149,7 @@ impl FieldGenerator {
         // Without an end the type's largest value is the last.
         Ok(GeneratorKind::Sequence {
             start,
-            end: end.or(integer_range(&column.data_type).map(|_| most)),
+            end: end.or(integer_range(&column.ty.data_type).map(|_| most)),
         })
     }
 
@@ -158,11 +158,11 @@ impl FieldGenerator {
         options: &mut OptionReader,
         name: &dyn Fn(&str) -> String,
     ) -> Result<GeneratorKind> {
-        Ok(match &column.data_type {
+        Ok(match &column.ty.data_type {
             DataType::Boolean => GeneratorKind::Boolean,
             DataType::Int16 | DataType::Int32 | DataType::Int64 => {
                 let (least, most) =
-                    integer_range(&column.data_type).expect("an integer type has a range");
+                    integer_range(&column.ty.data_type).expect("an integer type has a range");
                 let wanted = "a whole number of the column's type";
                 let min = options.parse::<i64>(&name("min"), wanted)?.unwrap_or(0);
                 let max = options.parse::<i64>(&name("max"), wanted)?.unwrap_or(DEFAULT_MAX);

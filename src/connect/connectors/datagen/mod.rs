@@ -166,13 +166,13 @@ impl SourceReader for DatagenReader {
 /// Refuses columns that no generator can fill.
 pub(crate) fn check_types(columns: &[eddyline_protocol::ColumnDef]) -> Result<()> {
     let is_refused = |c: &&eddyline_protocol::ColumnDef| {
-        c.data_type.is_nested() || c.declared.as_ref().is_some_and(|of| of.has_enum())
+        c.ty.data_type.is_nested() || c.ty.declared.as_ref().is_some_and(|of| of.has_enum())
     };
     let Some(column) = columns.iter().find(is_refused) else { return Ok(()) };
     let message = format!(
         "column \"{}\" has type {}, which cannot be generated",
         column.name,
-        column.type_name()
+        column.ty.type_name()
     );
     Err(Error::user(eddyline_types::SqlState::INVALID_PARAMETER_VALUE, message))
 }

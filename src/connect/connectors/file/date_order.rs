@@ -78,7 +78,7 @@ impl FileOpener {
         };
         let is_representative =
             || head.bytes.len() as u64 >= head.size || head.bytes.windows(8).any(is_iso);
-        if !self.columns.iter().any(|column| has_dates(&column.data_type))
+        if !self.columns.iter().any(|column| has_dates(&column.ty.data_type))
             || !DateEvidence::may_be_in(&head.bytes) && is_representative()
         {
             return Ok(None);
@@ -102,7 +102,7 @@ impl FileOpener {
                 .map(|(name, _)| column_name(name)),
         );
         self.columns.iter().any(|column| {
-            has_dates(&column.data_type) && texts.contains(&column_name(&column.name))
+            has_dates(&column.ty.data_type) && texts.contains(&column_name(&column.name))
         })
     }
 
@@ -171,7 +171,7 @@ impl FileOpener {
         evidence: &'a mut DateEvidence,
     ) -> BoxFuture<'a, Result<()>> {
         let as_text = |column: &ColumnDef| {
-            if has_dates(&column.data_type) {
+            if has_dates(&column.ty.data_type) {
                 ColumnDef::new(&column.name, DataType::Utf8)
             } else {
                 column.clone()
@@ -201,7 +201,7 @@ impl FileOpener {
                     .columns()
                     .iter()
                     .zip(self.columns.iter())
-                    .filter(|(_, column)| has_dates(&column.data_type))
+                    .filter(|(_, column)| has_dates(&column.ty.data_type))
                 {
                     for text in values
                         .as_string::<i32>()

@@ -39,7 +39,7 @@ pub(super) fn parse(text: &str, columns: &[ColumnDef]) -> Result<Vec<PartitionLe
             .into_iter()
             .find(|(known, _)| function.trim().eq_ignore_ascii_case(known))?;
         let is_time =
-            matches!(columns[column].data_type, DataType::Timestamp(..) | DataType::Date32);
+            matches!(columns[column].ty.data_type, DataType::Timestamp(..) | DataType::Date32);
         is_time.then(|| PartitionLevel {
             name: format!("{name}_{function}"),
             column,

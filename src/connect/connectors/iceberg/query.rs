@@ -86,7 +86,7 @@ impl IcebergQuery {
         let mut schema = InferredSchema::default();
         if let Some(table) = self.metadata_table {
             schema.columns.extend(table.columns().into_iter().map(|of| {
-                (of.name, eddyline_types::sql_types::sql_name(&of.data_type).to_string())
+                (of.name, eddyline_types::sql_types::sql_name(&of.ty.data_type).to_string())
             }));
             return schema;
         }
@@ -128,7 +128,7 @@ impl IcebergQuery {
         field
             .of
             .sql_name()
-            .map(|_| self.table.metadata.named_as(field, &column.data_type))
+            .map(|_| self.table.metadata.named_as(field, &column.ty.data_type))
             .ok_or_else(unreadable)
     }
 
@@ -158,11 +158,11 @@ impl IcebergQuery {
                 read.iter().map(|column| self.field(column, &columns)).collect::<Result<_>>()?;
             let unchanged = |at: usize| {
                 // Text can convert to NULL, and a length or precision changes values.
-                let is_plain = columns[at].length.is_none() && columns[at].declared.is_none();
+                let is_plain = columns[at].ty.length.is_none() && columns[at].ty.declared.is_none();
                 self.field(&columns[at], &columns).ok().filter(|field| {
                     is_plain
                         && (field.of != eddyline_iceberg::IcebergType::String
-                            || columns[at].data_type == arrow::datatypes::DataType::Utf8)
+                            || columns[at].ty.data_type == arrow::datatypes::DataType::Utf8)
                 })
             };
             let scanner = TableScanner::new(&self.table, &fields, memory_bytes)

@@ -73,12 +73,13 @@ pub(crate) async fn check_connection(spec: ConnectorSpec, access: AccessPolicy) 
 
 /// Deletes are matched by the field's values, so two of those must not be one key.
 fn check_key(column: &ColumnDef, field: &NestedField) -> Result<()> {
-    let own = &column.data_type;
+    let own = &column.ty.data_type;
     let inferred = field.of.sql_name().and_then(|name| sql_types::parse_name(&name));
     let is_kept = inferred.is_none_or(|of| {
         !of.is_floating() && (sql_types::holds(own, &of) || own.is_integer() && of.is_integer())
     });
-    let is_rounded = column.length.is_some() || own.is_temporal() && column.declared.is_some();
+    let is_rounded =
+        column.ty.length.is_some() || own.is_temporal() && column.ty.declared.is_some();
     if is_kept
         && !is_rounded
         && !matches!(field.of, IcebergType::Timestamp(TimeUnit::Nanosecond, _))
@@ -215,7 +216,7 @@ impl SnapshotFollower {
             let by_name = || {
                 metadata
                     .column(&column.name, None)
-                    .map(|field| metadata.named_as(field, &column.data_type))
+                    .map(|field| metadata.named_as(field, &column.ty.data_type))
             };
             let field = known.get(&column.name).cloned().map_or_else(by_name, Ok)?;
             fields.push(metadata.evolved(&field).map_err(stopped)?);

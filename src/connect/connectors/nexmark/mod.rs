@@ -179,15 +179,15 @@ impl NexmarkSpec {
             };
             let (good, wanted) = match kind.columns()[at].1 {
                 EventColumnType::Number => {
-                    (matches!(column.data_type, DataType::Int64 | DataType::Int32), "BIGINT")
+                    (matches!(column.ty.data_type, DataType::Int64 | DataType::Int32), "BIGINT")
                 }
-                EventColumnType::Text => (column.data_type == DataType::Utf8, "VARCHAR"),
+                EventColumnType::Text => (column.ty.data_type == DataType::Utf8, "VARCHAR"),
                 EventColumnType::Time => {
-                    (matches!(column.data_type, DataType::Timestamp(..)), "TIMESTAMP")
+                    (matches!(column.ty.data_type, DataType::Timestamp(..)), "TIMESTAMP")
                 }
             };
             if !good {
-                let is = column.type_name();
+                let is = column.ty.type_name();
                 let message =
                     format!("column \"{}\" of nexmark events is {wanted}, not {is}", column.name);
                 return Err(Error::user(SqlState::INVALID_PARAMETER_VALUE, message));

@@ -54,7 +54,7 @@ pub(super) fn properties(spec: &ConnectorSpec) -> Result<Value> {
             Err(refused(format!("\"{}\" cannot be a field of a document", column.name))
                 .with_hint("Rename the column with AS. A column _id may be the whole primary_key."))
         }
-        None => Ok(columns.map(|column| (&column.name, of_type(&column.sql_type()))).collect()),
+        None => Ok(columns.map(|column| (&column.name, of_type(&column.ty.sql_type()))).collect()),
     }
 }
 

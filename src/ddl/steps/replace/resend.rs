@@ -32,7 +32,11 @@ fn key_digest(
     key: &[ColumnDef],
 ) -> Option<SelectQuery> {
     let value = |column: &ColumnDef| {
-        format!("md5({}::{}::text)", quoted(&column.name), sql_types::sql_name(&column.data_type))
+        format!(
+            "md5({}::{}::text)",
+            quoted(&column.name),
+            sql_types::sql_name(&column.ty.data_type)
+        )
     };
     let values = key.iter().map(value).collect::<Vec<_>>().join(", ");
     let columns = sink
@@ -76,14 +80,14 @@ fn key_digests(
     // A database converts keys to its own types. Elsewhere their encoding identifies them.
     let converts = spec.writes_table();
     let identity = |column: &ColumnDef| {
-        let is_same_text = column.data_type.is_integer() && spec.encode == "json";
-        (column.name.clone(), (!converts && !is_same_text).then(|| column.data_type.clone()))
+        let is_same_text = column.ty.data_type.is_integer() && spec.encode == "json";
+        (column.name.clone(), (!converts && !is_same_text).then(|| column.ty.data_type.clone()))
     };
     old.iter().map(identity).eq(new.iter().map(identity)).then_some(())?;
     // The old keys stay as they are unless the new type holds them, so that rounding shows as a
     // difference.
     let common = Vec::from_iter(old.into_iter().zip(new).map(|(old, new)| {
-        if sql_types::holds(&new.data_type, &old.data_type) { new } else { old }
+        if sql_types::holds(&new.ty.data_type, &old.ty.data_type) { new } else { old }
     }));
     Some([
         key_digest(session, &catalogs.before, sink, &common)?,

@@ -5,6 +5,7 @@ use crate::ddl::{cdc, constraints, create, functions, sequences};
 use arrow::array::{ArrayRef, AsArray, StringArray};
 use datafusion::common::DFSchema;
 use datafusion::logical_expr::Volatility;
+use eddyline_protocol::ColumnType;
 use eddyline_protocol::catalog::IdentityGeneration;
 use eddyline_protocol::cdc::INCLUDE_TIMESTAMP;
 use eddyline_protocol::plan::EdgeFrom;
@@ -54,7 +55,7 @@ impl AlterTableBinder<'_, '_> {
             self.constant_default(&column, tree).map(initial_default::encode).transpose()?;
         // Writing the rows checks their NULLs against a domain.
         let fills = (is_computed
-            || column.own_domain().is_some() && column.has_domain_constraints())
+            || column.ty.own_domain().is_some() && column.ty.has_domain_constraints())
             && column.initial_default.is_none();
         if self.new.append_only && fills {
             return Err(Error::unsupported(
@@ -82,10 +83,10 @@ impl AlterTableBinder<'_, '_> {
     /// which also reports any error.
     fn constant_default(&self, column: &ColumnDef, tree: &ColumnTree) -> Option<ArrayRef> {
         let mut text = column.default.clone()?.text;
-        if column.domain.is_some() {
+        if column.ty.domain.is_some() {
             return None;
         }
-        if let Some(declared) = &column.declared {
+        if let Some(declared) = &column.ty.declared {
             // A cast would cut the texts in a row's fields.
             text = declared
                 .fields
@@ -98,11 +99,11 @@ impl AlterTableBinder<'_, '_> {
             .ok()?;
         let value = evaluate_once(&expr, Volatility::Stable)
             .filter(|value| value.logical_null_count() == 0)?;
-        match column.length {
+        match column.ty.length {
             Some(length) => Some(Arc::new(StringArray::from_iter_values([length
                 .fit(value.as_string_opt::<i32>()?.value(0))
                 .ok()?]))),
-            None => eddyline_expr::assignment::assign(&value, &column.data_type).ok(),
+            None => eddyline_expr::assignment::assign(&value, &column.ty.data_type).ok(),
         }
     }
 
@@ -385,9 +386,10 @@ impl AlterTableBinder<'_, '_> {
         let old = self.new.columns[position].clone();
         let mut new = self.binder.declared_type("", data_type)?;
         // Earlier releases had one type for both, and so allowed this under a view.
-        let is_json =
-            [&old, &new].iter().all(|column| eddyline_types::sql_types::is_json(&column.data_type))
-                && using.is_none();
+        let is_json = [&old, &new]
+            .iter()
+            .all(|column| eddyline_types::sql_types::is_json(&column.ty.data_type))
+            && using.is_none();
         let may_rebuild = self.new.cdc_source().is_some()
             || self
                 .binder
@@ -402,33 +404,23 @@ impl AlterTableBinder<'_, '_> {
                 || self.new.spec().is_some()
                 || !self.readers_of(position, self.without(position)).is_empty()
         };
-        let is_newer = new.data_type != old.data_type
-            && eddyline_types::sql_types::legacy_storage(&new.data_type) == old.data_type;
+        let is_newer = new.ty.data_type != old.ty.data_type
+            && eddyline_types::sql_types::legacy_storage(&new.ty.data_type) == old.ty.data_type;
         if is_newer
             && using.is_none()
-            && new.numeric_modifier().is_none()
+            && new.ty.numeric_modifier().is_none()
             && !may_rebuild
             && is_pinned()
         {
-            new = ColumnDef {
-                scalar_type: Some(new.sql_type().element().clone()),
-                data_type: old.data_type.clone(),
-                ..new
-            };
+            new.ty.scalar_type = Some(new.ty.sql_type().element().clone());
+            new.ty.data_type = old.ty.data_type.clone();
         }
         let keeps_values = using.is_none() && holds_same_values(&old, &new);
         // Stored keys change their form only in a rewrite.
         let has_canonical_keys =
-            if keeps_values { old.has_canonical_keys } else { new.has_canonical_keys };
-        self.new.columns[position] = ColumnDef {
-            length: new.length,
-            has_canonical_keys,
-            domain: new.domain,
-            declared: new.declared,
-            scalar_type: new.scalar_type,
-            data_type: new.data_type,
-            ..old
-        };
+            if keeps_values { old.ty.has_canonical_keys } else { new.ty.has_canonical_keys };
+        self.new.columns[position] =
+            ColumnDef { ty: ColumnType { has_canonical_keys, ..new.ty }, ..old };
         if keeps_values {
             return Ok(());
         }
@@ -461,7 +453,7 @@ impl AlterTableBinder<'_, '_> {
         dml::stored_default(self.binder, column).map_err(|error| {
             error.context(format_args!("default for column \"{}\"", column.name))
         })?;
-        if self.new.key.contains(&position) && !create::is_key_type(&column.data_type) {
+        if self.new.key.contains(&position) && !create::is_key_type(&column.ty.data_type) {
             return Err(Error::unsupported(format!(
                 "column \"{}\" has a type that cannot be in a key",
                 column.name
@@ -525,19 +517,21 @@ fn replaced(text: &str, old: &str, new: Option<&str>) -> Result<Option<String>> 
 /// Whether every stored value of `old` is the same value of `new`.
 fn holds_same_values(old: &ColumnDef, new: &ColumnDef) -> bool {
     let keeps_fields =
-        new.interval_fields().is_none_or(|fields| old.interval_fields() == Some(fields));
-    let keeps_numbers =
-        new.numeric_modifier().is_none_or(|modifier| old.numeric_modifier() == Some(modifier));
-    let keeps_domain = !new.has_domain_constraints() || new.domain == old.domain;
-    let keeps_declaration = new.declared.is_none() || new.declared == old.declared;
-    let fits = match (old.length, new.length) {
+        new.ty.interval_fields().is_none_or(|fields| old.ty.interval_fields() == Some(fields));
+    let keeps_numbers = new
+        .ty
+        .numeric_modifier()
+        .is_none_or(|modifier| old.ty.numeric_modifier() == Some(modifier));
+    let keeps_domain = !new.ty.has_domain_constraints() || new.ty.domain == old.ty.domain;
+    let keeps_declaration = new.ty.declared.is_none() || new.ty.declared == old.ty.declared;
+    let fits = match (old.ty.length, new.ty.length) {
         (old, None) => old.is_none_or(|old| !old.blanks_ignored),
         (None, Some(_)) => false,
         (Some(old), Some(new)) => {
             old.chars <= new.chars && old.blanks_ignored == new.blanks_ignored
         }
     };
-    new.data_type == old.data_type
+    new.ty.data_type == old.ty.data_type
         && fits
         && keeps_numbers
         && keeps_fields

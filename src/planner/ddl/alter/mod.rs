@@ -337,7 +337,7 @@ impl AlterTableBinder<'_, '_> {
     fn in_place(&self) -> Result<Vec<DdlStep>> {
         // The running job depends on types and nullability, not on names.
         let stored = |r: &Relation| {
-            r.columns.iter().map(|c| (c.data_type.clone(), c.nullable)).collect::<Vec<_>>()
+            r.columns.iter().map(|c| (c.ty.data_type.clone(), c.nullable)).collect::<Vec<_>>()
         };
         let checked = required_generated;
         let is_same = stored(&self.new) == stored(self.old)

@@ -223,7 +223,7 @@ impl DefinitionReader<'_> {
                     && !relation
                         .columns
                         .iter()
-                        .any(|column| column.user_types().iter().any(is_waiting))
+                        .any(|column| column.ty.user_types().iter().any(is_waiting))
             };
             let next = open.remove(open.iter().position(is_ready).unwrap_or(0));
             waiting.remove(&next.id);
@@ -301,7 +301,7 @@ impl DefinitionReader<'_> {
         } else if let Some(declared) = relation
             .columns
             .first()
-            .and_then(|of| of.declared.as_ref())
+            .and_then(|of| of.ty.declared.as_ref())
             .filter(|_| relation.kind() == RelationKind::Type)
         {
             let fields = declared.fields.iter().map(|field| {

@@ -238,7 +238,7 @@ impl ObjectDefinition {
 
     fn new_labels(&self, old: &ObjectDefinition) -> Option<Vec<MigrationStep>> {
         let labels = |of: &ObjectDefinition| {
-            of.relation.as_ref()?.columns.first()?.declared.as_ref()?.labels.clone()
+            of.relation.as_ref()?.columns.first()?.ty.declared.as_ref()?.labels.clone()
         };
         let mut kept = labels(old)?.into_iter().peekable();
         let mut steps = Vec::new();

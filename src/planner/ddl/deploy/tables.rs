@@ -82,9 +82,10 @@ impl DefinitionReader<'_> {
             .map(|text| format!(" GENERATED ALWAYS AS ({}) STORED", self.qualified(text, table)));
         Ok(ColumnClause {
             name: quote_ident(&column.name).into(),
-            data_type: self.type_name(
-                &table.cdc_source().map_or_else(|| column.clone(), |_| column.without_shown_type()),
-            )?,
+            data_type: self.type_name(&table.cdc_source().map_or_else(
+                || column.clone(),
+                |_| ColumnDef { ty: column.ty.without_shown_type(), ..column.clone() },
+            ))?,
             default: default
                 .map(|expr| format!(" DEFAULT {}", self.qualified(&expr.to_string(), table)))
                 .unwrap_or_default(),
@@ -110,7 +111,7 @@ impl DefinitionReader<'_> {
                 Some(header) => format!(
                     "HEADER {}{}",
                     literal(header),
-                    if column.data_type == DataType::Utf8 { " VARCHAR" } else { "" }
+                    if column.ty.data_type == DataType::Utf8 { " VARCHAR" } else { "" }
                 ),
                 None => option.trim_start_matches("include.").to_uppercase(),
             };

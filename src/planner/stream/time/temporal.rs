@@ -239,7 +239,7 @@ impl StreamPlanner<'_> {
         let field = |at: &usize| match at.checked_sub(width).map(|at| &relation.columns[at]) {
             None => left.plan.schema[*at].clone(),
             Some(column) => {
-                Field::new(&column.name, column.data_type.clone(), column.nullable || is_outer)
+                Field::new(&column.name, column.ty.data_type.clone(), column.nullable || is_outer)
             }
         };
         let find = |wanted: &[usize]| {

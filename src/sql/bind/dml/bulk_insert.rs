@@ -23,19 +23,19 @@ pub fn bind_rows(binder: &Binder<'_>, tree: &BulkInsertTree) -> Result<BoundStat
         let of = &relation.columns[*target];
         // Their text depends on more than the storage type.
         let is_local = binder.zone.is_some()
-            && matches!(of.sql_type().element(), eddyline_types::SqlType::TimeTz(_));
-        if is_local || of.interval_fields().is_some() {
+            && matches!(of.ty.sql_type().element(), eddyline_types::SqlType::TimeTz(_));
+        if is_local || of.ty.interval_fields().is_some() {
             return planned(binder, tree, 0);
         }
         let read_as = binder.zone.as_ref().map_or_else(
-            || of.data_type.clone(),
-            |zone| eddyline_types::time_zone::labelled(&of.data_type, zone),
+            || of.ty.data_type.clone(),
+            |zone| eddyline_types::time_zone::labelled(&of.ty.data_type, zone),
         );
         match binder.date_style().order.scope(|| tree.rows.column(column, &read_as)) {
-            Ok(array) => arrays.push(eddyline_expr::assignment::assign(&array, &of.data_type)?),
+            Ok(array) => arrays.push(eddyline_expr::assignment::assign(&array, &of.ty.data_type)?),
             Err(row) => return planned(binder, tree, row),
         }
-        fields.push(Field::new(&of.name, of.data_type.clone(), true));
+        fields.push(Field::new(&of.name, of.ty.data_type.clone(), true));
     }
     let options = RecordBatchOptions::new().with_row_count(Some(tree.rows.len()));
     let rows = RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), arrays, &options)?;

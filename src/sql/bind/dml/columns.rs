@@ -115,7 +115,7 @@ impl QueryBinder<'_> {
         column: &ColumnDef,
     ) -> Result<TypedExpr> {
         if is_default(written) {
-            Ok(TypedExpr::new(stored_default(self.binder, column)?, column.data_type.clone()))
+            Ok(TypedExpr::new(stored_default(self.binder, column)?, column.ty.data_type.clone()))
         } else {
             self.expr(written)
         }
@@ -156,11 +156,11 @@ pub fn default_text(
         }
         _ => None,
     };
-    let has_zone = has_leaf(&column.data_type, &|leaf| {
+    let has_zone = has_leaf(&column.ty.data_type, &|leaf| {
         matches!(*leaf, arrow::datatypes::DataType::Timestamp(_, Some(_)) | TIMETZ)
     });
     // Words such as `now` have no digits.
-    let is_fixed = (has_zone || column.interval_fields().is_some())
+    let is_fixed = (has_zone || column.ty.interval_fields().is_some())
         && literal.is_some_and(|value| value.to_string().contains(|c: char| c.is_ascii_digit()));
     let value = is_fixed
         .then(|| evaluate_once(&expr, datafusion::logical_expr::Volatility::Stable))
@@ -176,7 +176,7 @@ pub fn default_text(
 pub fn stored_default(binder: &Binder<'_>, column: &ColumnDef) -> Result<Expr> {
     match column.effective_default() {
         Some(text) => default_expr(binder, &parse_expr(text)?, column),
-        None => null(&column.data_type),
+        None => null(&column.ty.data_type),
     }
 }
 
@@ -208,7 +208,7 @@ pub(crate) fn omitted_column_value(
     match numbering::of_default(binder, column)?.filter(|sequence| is_alone && !is_read(sequence)) {
         Some(sequence) => {
             numbered.push((place, sequence.id));
-            null(&column.data_type)
+            null(&column.ty.data_type)
         }
         None => stored_default(binder, column),
     }
@@ -234,7 +234,7 @@ pub(super) fn composite_of(relation: &Relation, name: &ObjectName) -> Option<usi
     let position =
         column_position(relation, &crate::bind::names::folded(name.0.first()?.as_ident()?)).ok()?;
     (name.0.len() > 1
-        && matches!(relation.columns[position].data_type, arrow::datatypes::DataType::Struct(_)))
+        && matches!(relation.columns[position].ty.data_type, arrow::datatypes::DataType::Struct(_)))
     .then_some(position)
 }
 

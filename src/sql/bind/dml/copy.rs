@@ -115,7 +115,7 @@ pub(crate) fn rows_into(
         .chain(numbered.iter().map(|(position, _)| position))
         .map(|c| &relation.columns[*c]);
     let fields: Vec<Field> =
-        columns.map(|c| Field::new(&c.name, c.data_type.clone(), true)).collect();
+        columns.map(|c| Field::new(&c.name, c.ty.data_type.clone(), true)).collect();
     let schema = DFSchema::try_from(Schema::new(fields)).map_err(|e| binder.failure(e))?;
     dml::add_generated(binder, relation, &mut values)?;
     let row = Vec::from_iter(values.into_values());

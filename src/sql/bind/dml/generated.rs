@@ -29,7 +29,7 @@ impl<'r> RowLayout<'r> {
         let has_all = width == relation.columns.len();
         let columns: Vec<&ColumnDef> =
             relation.columns.iter().filter(|column| has_all || !column.is_row_id()).collect();
-        let field = |of: &&ColumnDef| Field::new(&of.name, of.data_type.clone(), of.nullable);
+        let field = |of: &&ColumnDef| Field::new(&of.name, of.ty.data_type.clone(), of.nullable);
         let schema = DFSchema::try_from(Schema::new(Vec::from_iter(columns.iter().map(field))));
         Ok(RowLayout { columns, schema: schema.map_err(|e| binder.failure(e))? })
     }
@@ -85,7 +85,7 @@ pub(crate) fn add_generated(
     for (at, expr) in layout.generated(binder)? {
         let input = |part: &Expr| values.get(&layout.position(part)?);
         let value = if expr.has(|part| input(part).is_some_and(may_vary)) {
-            null(&layout.columns[at].data_type)?
+            null(&layout.columns[at].ty.data_type)?
         } else {
             plans::replace(expr, &|part| input(part).cloned())?
         };

@@ -221,7 +221,10 @@ pub fn converted_rows(
         {
             values.insert(
                 position,
-                datafusion::logical_expr::cast(stored[position].clone(), column.data_type.clone()),
+                datafusion::logical_expr::cast(
+                    stored[position].clone(),
+                    column.ty.data_type.clone(),
+                ),
             );
         }
     }
@@ -234,7 +237,7 @@ pub fn converted_rows(
 }
 
 fn not_castable(column: &ColumnDef) -> Error {
-    let (name, to) = (&column.name, eddyline_expr::pg_types::name(&column.data_type));
+    let (name, to) = (&column.name, eddyline_expr::pg_types::name(&column.ty.data_type));
     Error::user(
         SqlState::DATATYPE_MISMATCH,
         format!("column \"{name}\" cannot be cast automatically to type {to}"),

@@ -92,7 +92,7 @@ impl TableModification {
             .cycle();
         let fields: Vec<Field> = columns
             .take(values.len())
-            .map(|column| Field::new(&column.name, column.data_type.clone(), true))
+            .map(|column| Field::new(&column.name, column.ty.data_type.clone(), true))
             .collect();
         let values = values
             .into_iter()

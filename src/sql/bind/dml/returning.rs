@@ -120,7 +120,7 @@ impl QueryBinder<'_> {
                 if is_unknown {
                     TypedExpr::literal(0i64)
                 } else {
-                    TypedExpr::new(value, column.data_type.clone())
+                    TypedExpr::new(value, column.ty.data_type.clone())
                 },
             )
         });

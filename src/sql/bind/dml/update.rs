@@ -257,7 +257,7 @@ impl QueryBinder<'_> {
                 }
                 let value =
                     if part.is_empty() { self.in_interval_fields(value, column)? } else { value };
-                let whole = TypedExpr::new(new[&position].clone(), column.data_type.clone());
+                let whole = TypedExpr::new(new[&position].clone(), column.ty.data_type.clone());
                 new.insert(
                     position,
                     self.with_part(whole, part, value, &column.name)

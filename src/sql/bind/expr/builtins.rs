@@ -68,12 +68,13 @@ impl QueryBinder<'_> {
                 TypeDetail::ObjectId(kind) => kind.to_owned(),
                 TypeDetail::Scalar(_) => value
                     .definition("")
+                    .ty
                     .sql_type()
                     .unmodified()
                     .to_string()
                     .replace("bpchar", "character"),
                 TypeDetail::Declared(ref declared) if declared.id.is_some() => {
-                    value.definition("").type_name()
+                    value.definition("").ty.type_name()
                 }
                 _ => type_name(&value.ty),
             }),

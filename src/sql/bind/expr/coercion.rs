@@ -55,7 +55,7 @@ pub(super) fn is_padded(column: &ColumnDef) -> bool {
     matches!(
         TypeDetail::of(column),
         TypeDetail::Char(_) | TypeDetail::Scalar(SqlType::Char(Some(_)))
-    ) || column.declared.as_ref().is_some_and(|row| row.fields.iter().any(is_padded))
+    ) || column.ty.declared.as_ref().is_some_and(|row| row.fields.iter().any(is_padded))
 }
 
 fn plain_cast(value: TypedExpr, to: &DataType) -> Result<TypedExpr> {
@@ -243,8 +243,8 @@ impl QueryBinder<'_> {
 
     /// The assignment cast into a column.
     pub fn assign(&mut self, value: TypedExpr, column: &ColumnDef) -> Result<TypedExpr> {
-        if !is_assignable(&value.ty, &column.data_type, value.expr.as_literal().is_some()) {
-            let (to, from) = (pg_types::name(&column.data_type), pg_types::name(&value.ty));
+        if !is_assignable(&value.ty, &column.ty.data_type, value.expr.as_literal().is_some()) {
+            let (to, from) = (pg_types::name(&column.ty.data_type), pg_types::name(&value.ty));
             let message = format!(
                 "column \"{}\" is of type {to} but expression is of type {from}",
                 column.name
@@ -254,10 +254,10 @@ impl QueryBinder<'_> {
         }
         let value = self
             .in_interval_fields(value, column)
-            .and_then(|value| self.convert(value, &column.data_type))?;
+            .and_then(|value| self.convert(value, &column.ty.data_type))?;
         let value = self.fitted_number(value, column)?;
-        if column.declared.is_some() {
-            enums::check_constant(&value.clone().declared_as(column.declared.clone()))?;
+        if column.ty.declared.is_some() {
+            enums::check_constant(&value.clone().declared_as(column.ty.declared.clone()))?;
         }
         Ok(value)
     }
@@ -375,7 +375,7 @@ impl QueryBinder<'_> {
             _ => None,
         };
         let column = self.binder.declared_type("", to)?;
-        let Some(domain) = column.domain.clone() else {
+        let Some(domain) = column.ty.domain.clone() else {
             return self
                 .cast_to_column(value, column, precision)
                 .and_then(|value| checked_fields(&value));
@@ -383,10 +383,11 @@ impl QueryBinder<'_> {
         let (flavor, precision) = (
             TypeDetail::of(&column),
             column
+                .ty
                 .declared
                 .as_ref()
                 .and_then(|of| of.precision)
-                .filter(|_| !column.data_type.is_nested()),
+                .filter(|_| !column.ty.data_type.is_nested()),
         );
         let value = self.cast_to_column(value, column, precision.map(u64::from))?;
         in_domain(checked_fields(&TypedExpr { flavor, ..value })?, domain)
@@ -398,17 +399,17 @@ impl QueryBinder<'_> {
         column: ColumnDef,
         precision: Option<u64>,
     ) -> Result<TypedExpr> {
-        if column.sql_type() == SqlType::Char(None) {
+        if column.ty.sql_type() == SqlType::Char(None) {
             return self
                 .padded(value)
                 .and_then(|value| self.convert(value, &DataType::Utf8))
                 .map(TypedExpr::without_own_padding);
         }
         let value = self.in_interval_fields(value, &column)?;
-        let target = with_dimensions_of(&value, column.data_type.clone());
+        let target = with_dimensions_of(&value, column.ty.data_type.clone());
         let mut value =
             self.convert(value, &target).and_then(|value| self.fitted_number(value, &column))?;
-        if let Some(length) = column.dimensions() {
+        if let Some(length) = column.ty.dimensions() {
             value = self
                 .call(
                     eddyline_expr::functions::VECTOR_OF,
@@ -419,10 +420,10 @@ impl QueryBinder<'_> {
         let TypedExpr { expr, ty, .. } = self.fitted_time_elements(value, &column)?;
         let value = enums::checked(
             TypedExpr::new(expr, ty)
-                .declared_as(column.declared.filter(|declared| declared.precision.is_none())),
+                .declared_as(column.ty.declared.filter(|declared| declared.precision.is_none())),
         )?;
         // A cast truncates text; only assignment refuses what is too long.
-        let Some(length) = column.length else { return self.with_precision(value, precision) };
+        let Some(length) = column.ty.length else { return self.with_precision(value, precision) };
         let cut = self.call(
             if value.ty.is_nested() { "eddy_truncated" } else { "left" },
             vec![value, TypedExpr::literal(length.chars as i32)],
@@ -440,7 +441,7 @@ impl QueryBinder<'_> {
         value: TypedExpr,
         column: &ColumnDef,
     ) -> Result<TypedExpr> {
-        match column.interval_fields().filter(|_| !column.data_type.is_nested()) {
+        match column.ty.interval_fields().filter(|_| !column.ty.data_type.is_nested()) {
             Some(fields) => self.interval_with(value, fields.name(), None),
             None => Ok(value),
         }
@@ -455,11 +456,12 @@ impl QueryBinder<'_> {
         if value.element_type().is_none() {
             return Ok(value);
         }
-        if let Some(fields) = column.interval_fields().filter(|fields| !fields.name().is_empty()) {
+        if let Some(fields) = column.ty.interval_fields().filter(|fields| !fields.name().is_empty())
+        {
             value = self
                 .call("eddy_truncated_intervals", vec![value, TypedExpr::literal(fields.name())])?;
         }
-        match column.declared.as_ref().and_then(|declared| declared.precision) {
+        match column.ty.declared.as_ref().and_then(|declared| declared.precision) {
             Some(digits) => {
                 self.call("eddy_rounded_times", vec![value, TypedExpr::literal(i32::from(digits))])
             }
@@ -469,7 +471,7 @@ impl QueryBinder<'_> {
 
     /// Applies a precision and scale that the Arrow type does not enforce.
     fn fitted_number(&mut self, value: TypedExpr, column: &ColumnDef) -> Result<TypedExpr> {
-        let Some((precision, scale)) = column.numeric_modifier() else { return Ok(value) };
+        let Some((precision, scale)) = column.ty.numeric_modifier() else { return Ok(value) };
         self.call(
             "eddy_numeric_fit",
             vec![

@@ -81,7 +81,7 @@ struct Deparser<'a, 'b> {
 }
 
 fn type_of(value: &TypedExpr) -> SqlType {
-    value.definition("").sql_type().unmodified()
+    value.definition("").ty.sql_type().unmodified()
 }
 
 impl Deparser<'_, '_> {
@@ -366,8 +366,8 @@ impl Deparser<'_, '_> {
             .binder
             .declared_type("", to)
             .ok()
-            .filter(|column| column.domain.is_none())?;
-        match (column.sql_type(), expr) {
+            .filter(|column| column.ty.domain.is_none())?;
+        match (column.ty.sql_type(), expr) {
             _ if matches!(to, ast::DataType::Interval { fields: Some(_), .. }) => None,
             (SqlType::Array(element), Sql::Array(array)) if !array.elem.is_empty() => {
                 Some(format!("ARRAY[{}]", self.list(&array.elem, Some(&element))?))
@@ -377,7 +377,7 @@ impl Deparser<'_, '_> {
             }
             (to, _)
                 if self.bind(expr).is_some_and(|value| {
-                    value.domain.is_none() && value.definition("").sql_type() == to
+                    value.domain.is_none() && value.definition("").ty.sql_type() == to
                 }) =>
             {
                 self.print(expr, Precedence::Highest)

@@ -22,8 +22,9 @@ pub(super) fn in_domain(mut value: TypedExpr, domain: Arc<DomainType>) -> Result
 
 /// A value whose fields are checked against their domains, if it has any.
 pub(super) fn checked_fields(value: &TypedExpr) -> Result<TypedExpr> {
-    let Some(declared) =
-        value.declared().filter(|of| of.fields.iter().any(ColumnDef::has_domain_constraints))
+    let Some(declared) = value
+        .declared()
+        .filter(|of| of.fields.iter().any(|column| column.ty.has_domain_constraints()))
     else {
         return Ok(value.clone());
     };
@@ -32,7 +33,7 @@ pub(super) fn checked_fields(value: &TypedExpr) -> Result<TypedExpr> {
         "a cast to an array of rows, or to a map, that contains a domain",
     )])?;
     let check = |((name, field), of): ((String, TypedExpr), &ColumnDef)| {
-        Ok((name, of.domain.iter().cloned().try_fold(checked_fields(&field)?, in_domain)?))
+        Ok((name, of.ty.domain.iter().cloned().try_fold(checked_fields(&field)?, in_domain)?))
     };
     let row = row_of(
         field_values(value)?.into_iter().zip(&declared.fields).map(check).collect::<Result<_>>()?,

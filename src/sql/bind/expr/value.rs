@@ -9,6 +9,7 @@ use datafusion::scalar::ScalarValue;
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::walk::WalkTree;
 use eddyline_expr::{CompiledExpr, functions, intervals, ordering};
+use eddyline_protocol::ColumnType;
 use eddyline_protocol::declared_type::DeclaredType;
 use eddyline_protocol::{ColumnDef, TextLength};
 use eddyline_types::sql_types::NUMERIC;
@@ -52,17 +53,17 @@ pub enum TypeDetail {
 
 impl TypeDetail {
     pub fn of(column: &ColumnDef) -> TypeDetail {
-        match (&column.declared, column.length) {
+        match (&column.ty.declared, column.ty.length) {
             (Some(declared), _) if declared.precision.is_none() => {
                 TypeDetail::Declared(declared.clone())
             }
             (_, Some(TextLength { chars, blanks_ignored: true })) => TypeDetail::Char(chars),
             (None, None)
-                if column.scalar_type.is_none() && !leaf(&column.data_type).is_decimal() =>
+                if column.ty.scalar_type.is_none() && !leaf(&column.ty.data_type).is_decimal() =>
             {
                 TypeDetail::Plain
             }
-            _ => TypeDetail::Scalar(column.sql_type().element().clone()),
+            _ => TypeDetail::Scalar(column.ty.sql_type().element().clone()),
         }
     }
 
@@ -138,25 +139,20 @@ impl TypedExpr {
                 }) =>
             {
                 Some(Arc::new(DeclaredType {
-                    fields: values
-                        .iter()
-                        .map(|value| ColumnDef {
-                            scalar_type: if let TypeDetail::Scalar(of @ SqlType::Char(Some(_))) =
-                                &value.flavor
-                            {
-                                Some(of.clone())
-                            } else {
-                                None
-                            },
-                            domain: None,
-                            ..value.definition("")
-                        })
-                        .collect(),
+                    fields: values.iter().map(TypedExpr::as_field).collect(),
                     ..DeclaredType::default()
                 }))
             }
             _ => None,
         }
+    }
+
+    /// The field of a row that holds such values.
+    fn as_field(&self) -> ColumnDef {
+        let mut field = self.definition("");
+        field.ty.scalar_type.take_if(|of| !matches!(of, SqlType::Char(Some(_))));
+        field.ty.domain = None;
+        field
     }
 
     /// A column for such values: the inverse of [`TypeDetail::of`].
@@ -173,13 +169,14 @@ impl TypedExpr {
             _ if leaf(&self.ty).is_decimal() => Some(SqlType::Numeric(None)),
             _ => None,
         };
-        ColumnDef {
+        let ty = ColumnType {
             length,
             declared: self.declared(),
             scalar_type,
             domain: self.domain.clone(),
-            ..ColumnDef::new(name, self.ty.clone())
-        }
+            ..ColumnType::new(self.ty.clone())
+        };
+        ColumnDef::of_type(name, ty)
     }
 
     /// With the declared type of another value, or of its elements.

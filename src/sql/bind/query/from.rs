@@ -318,9 +318,9 @@ impl QueryBinder<'_> {
                 name,
                 TypedExpr {
                     expr: values.remove(&at)?,
-                    ty: column.data_type.clone(),
+                    ty: column.ty.data_type.clone(),
                     flavor: TypeDetail::of(column),
-                    domain: column.domain.clone(),
+                    domain: column.ty.domain.clone(),
                 },
             ))
         };
@@ -348,7 +348,8 @@ impl QueryBinder<'_> {
             .map(|at| rows.columns[*at].column.clone())
             .collect();
         rows.columns.iter_mut().zip(&relation.columns).for_each(|(column, definition)| {
-            (column.flavor, column.domain) = (TypeDetail::of(definition), definition.domain.clone())
+            (column.flavor, column.domain) =
+                (TypeDetail::of(definition), definition.ty.domain.clone())
         });
         if !shows_hidden {
             rows.columns = self.bound_columns(relation, &rows.columns);

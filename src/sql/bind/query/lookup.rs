@@ -115,7 +115,7 @@ fn walk<'c>(
                     _ => return None,
                 };
                 let position = input[schema.index_of_column(column).ok()?];
-                let data_type = &relation.columns[position].data_type;
+                let data_type = &relation.columns[position].ty.data_type;
                 let cast = !matches!(left, Expr::Column(_)) && !matches!(right, Expr::Column(_));
                 if cast && !data_type.is_integer() {
                     return None;

@@ -38,8 +38,7 @@ pub(super) fn with_origins(
 /// A result has the type of its expression, and not of its origin: a cast to text leaves no trace
 /// in the plan.
 pub(crate) fn with_type(field: Field, value: &ColumnDef) -> Field {
-    let of =
-        ColumnDef { data_type: field.data_type().clone(), ..value.with_same_type("") }.sql_type();
+    let of = value.ty.stored_as(field.data_type().clone()).sql_type();
     WireColumn::typed(field, &of)
 }
 

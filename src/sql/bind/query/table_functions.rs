@@ -141,7 +141,7 @@ impl QueryBinder<'_> {
             let value = self.json_field(
                 object.clone(),
                 &name,
-                &self.binder.declared_type("", &to)?.data_type,
+                &self.binder.declared_type("", &to)?.ty.data_type,
             )?;
             items.push((name, self.cast(value, &to)?));
         }

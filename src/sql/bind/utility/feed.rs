@@ -45,7 +45,7 @@ pub fn bind_subscribe(binder: &Binder<'_>, tree: &FeedTree) -> Result<BoundState
         .columns
         .iter()
         .filter(|c| !c.hidden)
-        .map(|c| Field::new(&c.name, c.data_type.clone(), true));
+        .map(|c| Field::new(&c.name, c.ty.data_type.clone(), true));
     let fields: Vec<Field> = if tree.is_subscription {
         let own = [
             Field::new("op", DataType::Utf8, false),

@@ -74,7 +74,7 @@ pub(crate) fn validate_table(spec: &ConnectorSpec) -> Result<()> {
     let declared = spec
         .columns
         .iter()
-        .map(|column| (column.name.clone(), sql_types::short_name(&column.data_type)));
+        .map(|column| (column.name.clone(), sql_types::short_name(&column.ty.data_type)));
     if options.has_events
         && (!declared.eq(event_columns())
             || spec.key != [0]

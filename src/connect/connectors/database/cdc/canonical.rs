@@ -76,8 +76,8 @@ impl Notation {
         };
         let upstream = sql_types::parse_name(&theirs.sql_type)
             .map_or(DataType::Utf8, |of| sql_types::legacy_storage(&of));
-        let is_mixed = upstream != ours.data_type;
-        match (&ours.data_type, element(&upstream)) {
+        let is_mixed = upstream != ours.ty.data_type;
+        match (&ours.ty.data_type, element(&upstream)) {
             _ if theirs.sql_type.starts_with("vector") => Notation::Number { is_real: true },
             (DataType::Boolean, DataType::Boolean | DataType::Int16 | DataType::Int32) => {
                 Notation::Boolean
@@ -86,12 +86,12 @@ impl Notation {
                 Notation::Number { is_real: number == DataType::Float32 }
             }
             (DataType::Utf8, DataType::Utf8)
-                if ours.length.is_some_and(|length| length.blanks_ignored) =>
+                if ours.ty.length.is_some_and(|length| length.blanks_ignored) =>
             {
                 Notation::Padded
             }
             (DataType::Utf8, DataType::Utf8) => Notation::Verbatim,
-            (DataType::List(_), _) if ours.length.is_some() => Notation::Padded,
+            (DataType::List(_), _) if ours.ty.length.is_some() => Notation::Padded,
             (DataType::Decimal128(..), _) if theirs.type_id == documents::NUMBER => {
                 Notation::Number { is_real: false }
             }

@@ -121,22 +121,23 @@ fn earlier_type(sql_type: &str) -> String {
 /// The length of `char(n)`, `varchar(n)` or `vector(n)`.
 fn length(column: &ColumnDef) -> Option<u32> {
     column
+        .ty
         .length
         .map(|length| length.chars)
-        .or_else(|| column.declared.as_ref()?.dimensions.map(u32::from))
+        .or_else(|| column.ty.declared.as_ref()?.dimensions.map(u32::from))
 }
 
 /// Whether a column has a [`SourceColumn::sql_type`].
 fn has_type(column: &ColumnDef, sql_type: &str) -> bool {
-    if let Some(own) = column.numeric_modifier() {
+    if let Some(own) = column.ty.numeric_modifier() {
         return numeric_modifier(sql_type) == Some(own)
-            && sql_type.ends_with("[]") == column.data_type.is_nested();
+            && sql_type.ends_with("[]") == column.ty.data_type.is_nested();
     }
     let wanted = ["char(", "vector("]
         .iter()
         .find_map(|name| sql_type.strip_prefix(name)?.split(')').next()?.parse().ok());
     sql_types::parse_name(sql_type).is_some_and(|parsed| {
-        sql_types::sql_name(&parsed) == sql_types::sql_name(&column.data_type)
+        sql_types::sql_name(&parsed) == sql_types::sql_name(&column.ty.data_type)
     }) && (length(column) == wanted || sql_type.ends_with("[]") && length(column).is_none())
 }
 
@@ -144,22 +145,23 @@ fn has_type(column: &ColumnDef, sql_type: &str) -> bool {
 fn holds_type(column: &ColumnDef, sql_type: &str) -> bool {
     has_type(column, sql_type)
         || length(column).is_none()
-            && column.numeric_modifier().is_none()
+            && column.ty.numeric_modifier().is_none()
             && sql_types::parse_name(sql_type).is_some_and(|of| {
-                holds(&column.data_type, &of)
-                    || holds(&column.data_type, &sql_types::legacy_storage(&of))
+                holds(&column.ty.data_type, &of)
+                    || holds(&column.ty.data_type, &sql_types::legacy_storage(&of))
             })
 }
 
 /// Whether a column rounds the values of an upstream type instead of rejecting them.
 pub(super) fn rounds(column: &ColumnDef, sql_type: &str) -> bool {
     use DataType as T;
-    match (&column.data_type, sql_types::parse_name(sql_type)) {
+    match (&column.ty.data_type, sql_types::parse_name(sql_type)) {
         (T::Decimal128(_, ours), Some(T::Decimal128(_, theirs) | T::Decimal256(_, theirs))) => {
             *ours < theirs
         }
         (T::Decimal128(..), Some(NUMERIC)) => true,
         (&NUMERIC, Some(theirs)) if theirs.is_sql_numeric() => column
+            .ty
             .numeric_modifier()
             .is_some_and(|ours| numeric_modifier(sql_type).is_none_or(|theirs| ours.1 < theirs.1)),
         (T::Date32, Some(T::Timestamp(..)))
@@ -223,7 +225,7 @@ impl TrackedSchema {
                 binding.name.clone_from(&theirs.name);
             }
             self.shown.extend(
-                (ours.scalar_type.is_some() && ours.scalar_type == theirs.shown_type())
+                (ours.ty.scalar_type.is_some() && ours.ty.scalar_type == theirs.shown_type())
                     .then_some(binding.number),
             );
             // A type that the user has chosen stays for as long as it holds the values.
@@ -334,12 +336,12 @@ impl TrackedSchema {
             let (ours, theirs) =
                 (table.columns.get(binding.position)?, definition.column(binding.number)?);
             let is_plain = !ours.hidden
-                && ours.declared.is_none()
-                && ours.without_shown_type().scalar_type.is_none()
+                && ours.ty.declared.is_none()
+                && ours.ty.without_shown_type().scalar_type.is_none()
                 && has_type(ours, &theirs.sql_type);
             (self.shown.contains(&binding.number)
                 && is_plain
-                && ours.scalar_type != theirs.shown_type())
+                && ours.ty.scalar_type != theirs.shown_type())
             .then(|| (binding.position, theirs.shown_type()))
         };
         let shown_types = Some(Vec::from_iter(self.bindings.iter().filter_map(outdated)))
@@ -439,14 +441,14 @@ fn same_type(ours: &ColumnDef, theirs: &SourceColumn) -> String {
     if has_type(ours, &theirs.sql_type) {
         theirs.sql_type.clone()
     } else {
-        sql_types::sql_name(&ours.data_type)
+        sql_types::sql_name(&ours.ty.data_type)
     }
 }
 
 /// A clause that selects the rows whose value does not survive the cast.
 fn changed_keys(column: &ColumnDef, to: &str) -> String {
     let name = quoted(&column.name);
-    let from = sql_types::sql_name(&column.data_type);
+    let from = sql_types::sql_name(&column.ty.data_type);
     format!("WHERE {name}::{to}::{from} IS DISTINCT FROM {name}")
 }
 

@@ -41,7 +41,7 @@ pub(crate) fn default_columns() -> Vec<SourceColumn> {
 
 /// What fills our column at a position.
 pub(crate) fn path_column(position: usize, ours: &ColumnDef, is_key: bool) -> SourceColumn {
-    let type_id = match ours.sql_type() {
+    let type_id = match ours.ty.sql_type() {
         SqlType::Json | SqlType::Jsonb => JSON,
         SqlType::Array(element) if matches!(*element, SqlType::Json | SqlType::Jsonb) => JSON_ARRAY,
         SqlType::Array(element) if *element == SqlType::Bytea => BYTES_ARRAY,
@@ -74,7 +74,7 @@ pub(crate) fn check_columns(table: &eddyline_protocol::ConnectorSpec) -> Result<
         )
         .with_hint("Create the table with _id JSONB PRIMARY KEY, or with (*)."));
     }
-    match table.columns[table.key[0]].sql_type() {
+    match table.columns[table.key[0]].ty.sql_type() {
         SqlType::Jsonb | SqlType::Text | SqlType::Varchar(_) | SqlType::Uuid | SqlType::Bytea => {}
         SqlType::SmallInt | SqlType::Integer | SqlType::BigInt | SqlType::Numeric(None) => {}
         SqlType::Timestamp(None | Some(3..)) | SqlType::Timestamptz(None | Some(3..)) => {}
@@ -88,7 +88,7 @@ pub(crate) fn check_columns(table: &eddyline_protocol::ConnectorSpec) -> Result<
     }
     let element = |of: SqlType| if let SqlType::Array(element) = of { *element } else { of };
     match table.columns.iter().find(|column| {
-        matches!(element(column.sql_type()), SqlType::Composite(..) | SqlType::Map(_))
+        matches!(element(column.ty.sql_type()), SqlType::Composite(..) | SqlType::Map(_))
     }) {
         Some(column) => Err(Error::unsupported(format!(
             "column \"{}\" of a captured collection cannot be a struct or a map",

@@ -27,13 +27,13 @@ pub(super) struct SinkSqlBuilder {
 impl SinkSqlBuilder {
     /// The type of a column that we create.
     pub fn column_type(&self, at: usize) -> String {
-        let data_type = &self.columns[at].data_type;
+        let data_type = &self.columns[at].ty.data_type;
         let is_key = self.options.key.contains(&at);
         let texts = self
             .options
             .key
             .iter()
-            .map(|at| &self.columns[*at].data_type)
+            .map(|at| &self.columns[*at].ty.data_type)
             .filter(|of| !of.is_number())
             .count()
             .max(1);

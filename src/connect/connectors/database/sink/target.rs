@@ -96,7 +96,7 @@ impl DatabaseWriter {
 
     /// A type that holds the values of both sides, if the target's does not.
     fn widened(&self, at: usize, theirs: &DataType) -> Option<String> {
-        let ours = &self.statements.columns[at].data_type;
+        let ours = &self.statements.columns[at].ty.data_type;
         let is_zone_new = matches!(
             (ours, theirs),
             (DataType::Timestamp(_, Some(_)), DataType::Timestamp(_, None))
@@ -178,13 +178,13 @@ impl DatabaseWriter {
             .into_iter()
             .filter(|(at, _)| self.statements.options.key.contains(at))
         {
-            let ours = &self.statements.columns[at].data_type;
+            let ours = &self.statements.columns[at].ty.data_type;
             let theirs = column.data_type.as_ref().unwrap_or(&DataType::Null);
             rules.float_keys.extend((!is_postgres && *theirs == DataType::Float32).then_some(at));
             let converted_back = format!("::text::{}", sql_types::sql_name(ours));
             let is_time = |of: &DataType| matches!(of, DataType::Timestamp(..) | DataType::Date32);
             let is_padded =
-                self.statements.columns[at].length.is_some_and(|length| length.blanks_ignored);
+                self.statements.columns[at].ty.length.is_some_and(|length| length.blanks_ignored);
             if *ours == DataType::Utf8
                 && (column.is_padded && !is_padded
                     || !matches!(theirs, DataType::Utf8 | DataType::Null | DataType::Binary))

@@ -94,7 +94,7 @@ fn is_plain(expr: &Expr) -> bool {
 impl FlatQuery<'_> {
     pub fn type_of(&self, (input, column): ColumnPlace) -> &DataType {
         match self.inputs.get(input) {
-            Some((FlatInput::Stored(relation), _)) => &relation.columns[column].data_type,
+            Some((FlatInput::Stored(relation), _)) => &relation.columns[column].ty.data_type,
             Some((FlatInput::Derived(plan, _), _)) => plan.schema().field(column).data_type(),
             None => &self.subqueries[column].data_type,
         }
@@ -360,11 +360,11 @@ impl<'p, 'c: 'p> BlockFlattener<'_, 'c, 'p> {
                     .filter(|source| source.as_of.is_none() && !source.skips_locked)?;
                 let relation = self.planner.catalog.relations.get(&source.relation)?;
                 // A step of ALTER TABLE reads the columns that the table is going to have.
-                let is_current = relation.columns.iter().map(|column| &column.data_type).eq(source
-                    .schema
-                    .fields()
+                let is_current = relation
+                    .columns
                     .iter()
-                    .map(|field| field.data_type()));
+                    .map(|column| &column.ty.data_type)
+                    .eq(source.schema.fields().iter().map(|field| field.data_type()));
                 self.add_input(FlatInput::Stored(relation), relation.columns.len())
                     .filter(|_| is_current)
             }
