@@ -1,4 +1,4 @@
-//! Encodes and reads the rows of the replicated memtable.
+//! Reads the rows of the replicated memtable.
 //!
 //! Each table's blocks form a merge tree: [`FAN_IN`] runs of one height become one run, so a read
 //! visits a logarithmic number of them. Versions share the runs, and a run is decoded and merged
@@ -22,6 +22,7 @@ use std::ops::Bound::Unbounded;
 use std::sync::Arc;
 
 const FAN_IN: usize = 4;
+
 /// Decodes the logged blocks of one table, which nearly always share their schema.
 #[derive(Default)]
 struct LoggedBlockDecoder(Option<(Vec<u8>, SchemaRef)>);

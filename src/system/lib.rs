@@ -2,7 +2,7 @@
 //!
 //! Reading order: [`state`] (runtime statistics), [`table`] (tables made when they are scanned),
 //! [`eddy`], [`postgres`] and [`information`] (the schemas), [`functions`] (what psql and drivers
-//! call). Queries over them are planned by the SQL front end like all others.
+//! call), [`health`] (the health model). Queries over them are planned like all others.
 
 mod audit;
 mod builtin;

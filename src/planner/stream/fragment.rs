@@ -261,25 +261,20 @@ impl GraphBuilder {
                 self.chain(plan, OperatorKind::Expand(ExpandNode { lists: lists.clone() }))
             }
             StreamOp::Unnest(unnest) => self.chain(plan, OperatorKind::Unnest(unnest.clone())),
-            StreamOp::Top(top) => self.open_top(plan, top),
             StreamOp::Window { rows, functions, .. } => self.open_window(plan, rows, functions),
             StreamOp::Union => {
                 let feeds = plan.inputs.iter().map(|i| self.feed(i)).collect::<Result<Vec<_>>>()?;
                 self.open_receive(feeds, Dispatch::Forward, Parallelism::Default, schema)
             }
             StreamOp::Exchange { hash } => self.open_exchange(plan, hash),
-            StreamOp::Join(join) => self.open_join(plan, join),
-            StreamOp::IndexJoin(join) => self.open_index_join(plan, join),
-            StreamOp::AsOf(join) => self.open_as_of_join(plan, join),
-            StreamOp::TemporalJoin(join) => self.open_temporal_join(plan, join),
-            StreamOp::Model(op) => self.open_model(plan, op),
-            StreamOp::FunctionCall(op) => self.open_function_call(plan, op),
-            StreamOp::Watermarks(own) => self.open_watermarks(plan, own),
-            StreamOp::DynamicFilter(filter) => self.open_dynamic_filter(plan, filter),
             StreamOp::Recursion { distinct, steps } => self.open_recursion(plan, *distinct, steps),
             StreamOp::Recursive { name } => Err(Error::internal(format!(
                 "the recursive query {name} is read outside its recursive term"
             ))),
+            other => match other.description() {
+                Some(description) => description.open(self, plan),
+                None => Err(Error::internal("a stream operator has no fragment")),
+            },
         }
     }
 
@@ -300,7 +295,7 @@ impl GraphBuilder {
         self.chain(plan, OperatorKind::GroupAgg(Box::new(node)))
     }
 
-    fn open_top(&mut self, plan: &StreamPlan, top: &TopOp) -> Result<OpenFragment> {
+    pub(crate) fn open_top(&mut self, plan: &StreamPlan, top: &TopOp) -> Result<OpenFragment> {
         let rows = self.ordered(plan, "top", &top.rows);
         let append_only = plan.inputs[0].append_only;
         let TopOp { rank, offset, limit, numbered, .. } = *top;
@@ -333,7 +328,11 @@ impl GraphBuilder {
         self.open_receive(feeds, dispatch(hash), parallelism, plan.arrow_schema())
     }
 
-    fn open_as_of_join(&mut self, plan: &StreamPlan, join: &AsOfOp) -> Result<OpenFragment> {
+    pub(crate) fn open_as_of_join(
+        &mut self,
+        plan: &StreamPlan,
+        join: &AsOfOp,
+    ) -> Result<OpenFragment> {
         let rows = OrderedRows {
             peers: join.rows.partition.len() + 2,
             ..self.ordered(plan, "asof", &join.rows)
@@ -456,7 +455,11 @@ impl GraphBuilder {
         }
     }
 
-    fn open_join(&mut self, plan: &StreamPlan, join: &HashJoinOp) -> Result<OpenFragment> {
+    pub(crate) fn open_join(
+        &mut self,
+        plan: &StreamPlan,
+        join: &HashJoinOp,
+    ) -> Result<OpenFragment> {
         let mut feeds = Vec::new();
         for input in &plan.inputs {
             let StreamOp::Exchange { hash } = &input.op else {

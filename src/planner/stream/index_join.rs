@@ -378,6 +378,10 @@ impl GraphBuilder {
 }
 
 impl StreamOpDescription for IndexJoinOp {
+    fn open(&self, graph: &mut GraphBuilder, plan: &StreamPlan) -> Result<OpenFragment> {
+        graph.open_index_join(plan, self)
+    }
+
     fn explain(&self, plan: &StreamPlan) -> String {
         let shared: Vec<String> = self
             .streamed

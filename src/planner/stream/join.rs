@@ -4,6 +4,7 @@
 use super::aggregate::{AggStrategy, agg_plan};
 use super::description::StreamOpDescription;
 use super::explain::name;
+use super::fragment::{GraphBuilder, OpenFragment};
 use super::lower::{StreamPlanner, expression, project_plan};
 use super::plan::{HashJoinOp, RowDistribution, StreamOp, StreamPlan, column_expr};
 use super::time::bounds::{ColumnBounds, StateBound};
@@ -361,6 +362,10 @@ fn join_plan(
 }
 
 impl StreamOpDescription for super::plan::HashJoinOp {
+    fn open(&self, graph: &mut GraphBuilder, plan: &StreamPlan) -> Result<OpenFragment> {
+        graph.open_join(plan, self)
+    }
+
     fn explain(&self, plan: &StreamPlan) -> String {
         let kind = match self.kind {
             JoinKind::Inner => "inner",

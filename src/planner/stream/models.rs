@@ -41,6 +41,10 @@ impl ModelOp {
 }
 
 impl StreamOpDescription for ModelOp {
+    fn open(&self, graph: &mut GraphBuilder, plan: &StreamPlan) -> Result<OpenFragment> {
+        graph.open_model(plan, self)
+    }
+
     fn explain(&self, _plan: &StreamPlan) -> String {
         match self {
             ModelOp::VectorIndex(shape) => format!("VectorIndex {}", shape.distance.names()[3]),

@@ -5,6 +5,7 @@
 
 use super::description::StreamOpDescription;
 use super::explain::{names, order};
+use super::fragment::{GraphBuilder, OpenFragment};
 use super::join::{KeyedInput, side};
 use super::lower::{StreamPlanner, expression, filter_plan};
 use super::plan::{RowDistribution, StreamOp, StreamPlan};
@@ -494,6 +495,10 @@ fn count(expr: Option<&Logical>, clause: &str) -> Result<Option<u64>> {
 }
 
 impl StreamOpDescription for TopOp {
+    fn open(&self, graph: &mut GraphBuilder, plan: &StreamPlan) -> Result<OpenFragment> {
+        graph.open_top(plan, self)
+    }
+
     fn explain(&self, plan: &StreamPlan) -> String {
         let rank = match self.rank {
             RankFunction::RowNumber => "row",
@@ -514,6 +519,10 @@ impl StreamOpDescription for TopOp {
 }
 
 impl StreamOpDescription for AsOfOp {
+    fn open(&self, graph: &mut GraphBuilder, plan: &StreamPlan) -> Result<OpenFragment> {
+        graph.open_as_of_join(plan, self)
+    }
+
     fn explain(&self, plan: &StreamPlan) -> String {
         format!(
             "AsOfJoin {}{}",

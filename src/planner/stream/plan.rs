@@ -1,5 +1,6 @@
 //! The tree of stream operators, before fragmentation.
 
+use super::description::StreamOpDescription;
 use super::index_join::IndexJoinOp;
 use super::ordered::{AsOfOp, PartitionOrder, TopOp};
 use super::recursion::RecursiveStep;
@@ -115,6 +116,37 @@ pub(crate) enum StreamOp {
     Exchange {
         hash: Vec<usize>,
     },
+}
+
+impl StreamOp {
+    pub(crate) fn description(&self) -> Option<&dyn StreamOpDescription> {
+        Some(match self {
+            StreamOp::Top(op) => op,
+            StreamOp::AsOf(op) => op,
+            StreamOp::Join(op) => op.as_ref(),
+            StreamOp::IndexJoin(op) => op.as_ref(),
+            StreamOp::TemporalJoin(op) => op.as_ref(),
+            StreamOp::Watermarks(op) => op.as_ref(),
+            StreamOp::DynamicFilter(op) => op.as_ref(),
+            StreamOp::Model(op) => op.as_ref(),
+            StreamOp::FunctionCall(op) => op.as_ref(),
+            StreamOp::Source { .. }
+            | StreamOp::Backfill { .. }
+            | StreamOp::Nothing
+            | StreamOp::Filter { .. }
+            | StreamOp::Project { .. }
+            | StreamOp::Select { .. }
+            | StreamOp::Agg { .. }
+            | StreamOp::GroupAgg { .. }
+            | StreamOp::Expand { .. }
+            | StreamOp::Unnest(_)
+            | StreamOp::Window { .. }
+            | StreamOp::Recursive { .. }
+            | StreamOp::Recursion { .. }
+            | StreamOp::Union
+            | StreamOp::Exchange { .. } => return None,
+        })
+    }
 }
 
 /// An aggregate call.

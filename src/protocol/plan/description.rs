@@ -1,11 +1,69 @@
-//! What a chain operator says of itself. Each implementation stands beside its node, so a new
-//! operator needs one line here.
+//! The chain operators, and what each says of itself. Each description stands beside its node.
 
-use super::OperatorKind;
 use super::ids::PlanIdMut;
+use super::{
+    AggNode, AsOfNode, DerivedWatermark, DynamicFilterNode, EmbedNode, ExpandNode, Expr,
+    FunctionCallNode, GroupAggNode, HistoryNode, LateRowsNode, MaterializeNode, PartialAggNode,
+    SinkNode, TopNNode, UnnestNode, VectorIndexNode, WatermarkNode, WindowNode,
+};
 use crate::LostState;
 use crate::catalog::ConnectorSpec;
 use eddyline_types::TableId;
+use serde::{Deserialize, Serialize};
+
+/// The operators.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OperatorKind {
+    /// Appends a unique `Int64` column to append-only input: the key of rows that have none.
+    RowId,
+    /// Keeps rows where the boolean expression is true.
+    Filter { predicate: Expr },
+    /// Computes columns.
+    Project { exprs: Vec<Expr> },
+    /// Each row once for every list of expressions.
+    Expand(ExpandNode),
+    /// Each row once for every element of its lists.
+    Unnest(UnnestNode),
+    /// Groups and aggregates.
+    HashAgg(Box<AggNode>),
+    /// Groups and aggregates from all rows of a group.
+    GroupAgg(Box<GroupAggNode>),
+    /// The first rows of every partition.
+    Top(Box<TopNNode>),
+    /// Window functions.
+    Window(Box<WindowNode>),
+    /// Writes the table of a relation and passes its changes on.
+    Materialize(MaterializeNode),
+    /// Ends in a sink.
+    Sink(Box<SinkNode>),
+    /// Computes the watermark of a reader or of statements.
+    Watermark(Box<WatermarkNode>),
+    /// Sets late rows aside.
+    LateRows(Box<LateRowsNode>),
+    /// Passes rows on under other watermarks.
+    DeriveWatermarks(Vec<DerivedWatermark>),
+    /// A comparison with the clock or a watermark.
+    DynamicFilter(Box<DynamicFilterNode>),
+    /// ASOF JOIN.
+    AsOfJoin(Box<AsOfNode>),
+    /// Sums up rows by group before an exchange.
+    PartialAgg(Box<PartialAggNode>),
+    /// Maintains an HNSW index.
+    VectorIndex(Box<VectorIndexNode>),
+    /// `openai_embedding()`.
+    Embed(Box<EmbedNode>),
+    /// `history()`.
+    History(Box<HistoryNode>),
+    /// A function in another language.
+    FunctionCall(Box<FunctionCallNode>),
+}
+
+impl OperatorKind {
+    /// The operator's name in plans, metrics and error records.
+    pub fn name(&self) -> &'static str {
+        self.description().name()
+    }
+}
 
 /// A function that another process computes, for an operator that waits for its results.
 #[derive(Clone, Copy, Debug)]

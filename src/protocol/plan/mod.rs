@@ -22,7 +22,7 @@ mod time;
 
 pub use agg::{AggCall, AggFunction, AggNode, OrderedSetCall, OrderedSetKind, PartialAggNode};
 pub use cdc::CdcNode;
-pub use description::{ExternalCalls, OperatorDescription};
+pub use description::{ExternalCalls, OperatorDescription, OperatorKind};
 pub use functions::{FunctionCallNode, StoredResultsNode};
 pub use ids::{NextIds, PlanIdMut};
 pub use join::{IndexJoinNode, IndexJoinSide, IndexJoinTable, JoinKind, JoinNode, JoinSide};
@@ -185,60 +185,6 @@ pub struct OperatorNode {
     pub kind: OperatorKind,
     /// Schema of what it emits.
     pub schema: SchemaRef,
-}
-
-/// The operators.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum OperatorKind {
-    /// Appends a unique `Int64` column to append-only input: the key of rows that have none.
-    RowId,
-    /// Keeps rows where the boolean expression is true.
-    Filter { predicate: Expr },
-    /// Computes columns.
-    Project { exprs: Vec<Expr> },
-    /// Each row once for every list of expressions.
-    Expand(ExpandNode),
-    /// Each row once for every element of its lists.
-    Unnest(UnnestNode),
-    /// Groups and aggregates.
-    HashAgg(Box<AggNode>),
-    /// Groups and aggregates from all rows of a group.
-    GroupAgg(Box<GroupAggNode>),
-    /// The first rows of every partition.
-    Top(Box<TopNNode>),
-    /// Window functions.
-    Window(Box<WindowNode>),
-    /// Writes the table of a relation and passes its changes on.
-    Materialize(MaterializeNode),
-    /// Ends in a sink.
-    Sink(Box<SinkNode>),
-    /// Computes the watermark of a reader or of statements.
-    Watermark(Box<WatermarkNode>),
-    /// Sets late rows aside.
-    LateRows(Box<LateRowsNode>),
-    /// Passes rows on under other watermarks.
-    DeriveWatermarks(Vec<DerivedWatermark>),
-    /// A comparison with the clock or a watermark.
-    DynamicFilter(Box<DynamicFilterNode>),
-    /// ASOF JOIN.
-    AsOfJoin(Box<AsOfNode>),
-    /// Sums up rows by group before an exchange.
-    PartialAgg(Box<PartialAggNode>),
-    /// Maintains an HNSW index.
-    VectorIndex(Box<VectorIndexNode>),
-    /// `openai_embedding()`.
-    Embed(Box<EmbedNode>),
-    /// `history()`.
-    History(Box<HistoryNode>),
-    /// A function in another language.
-    FunctionCall(Box<FunctionCallNode>),
-}
-
-impl OperatorKind {
-    /// The operator's name in plans, metrics and error records.
-    pub fn name(&self) -> &'static str {
-        self.description().name()
-    }
 }
 
 impl FragmentHead {

@@ -1,9 +1,9 @@
 //! Executes bound statements, with one module per kind.
 //!
-//! `query` (SELECT), `failures` (redaction of job errors), `copy`, `settings` (SET, SHOW, EXPLAIN),
-//! `control` (transaction control), `named_statements` (PREPARE, EXECUTE), `cursor`, `subscribe`,
-//! `lookup` (reads by key), `idempotency` (retried inserts). Writes are in `crate::write`. DDL goes to
-//! the [`crate::DdlExecutor`].
+//! `query` (SELECT), `copy`, `settings` (SET, SHOW, EXPLAIN), `control` (transaction control),
+//! `named_statements` (PREPARE, EXECUTE), `cursor`, `subscribe`, `lookup` (reads by key),
+//! `idempotency` (retried inserts). Writes are in `crate::write`. DDL goes to the
+//! [`crate::DdlExecutor`].
 
 pub(crate) mod control;
 pub mod copy;

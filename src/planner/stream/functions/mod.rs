@@ -178,6 +178,10 @@ impl StreamPlanner<'_> {
 }
 
 impl StreamOpDescription for FunctionCallOp {
+    fn open(&self, graph: &mut GraphBuilder, plan: &StreamPlan) -> Result<OpenFragment> {
+        graph.open_function_call(plan, self)
+    }
+
     fn explain(&self, plan: &StreamPlan) -> String {
         let (name, input) = (&self.routine.function.name, &plan.inputs[0]);
         match self.stored {

@@ -438,6 +438,10 @@ impl GraphBuilder {
 }
 
 impl StreamOpDescription for FilterOp {
+    fn open(&self, graph: &mut GraphBuilder, plan: &StreamPlan) -> Result<OpenFragment> {
+        graph.open_dynamic_filter(plan, self)
+    }
+
     fn explain(&self, plan: &StreamPlan) -> String {
         let bound = match &self.kind {
             FilterKind::Close => return format!("EmitOnClose by {}", name(plan, self.column)),

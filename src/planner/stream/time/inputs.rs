@@ -352,6 +352,10 @@ pub(crate) fn retention(table: &Relation) -> Option<StateExpiry> {
 }
 
 impl StreamOpDescription for InputWatermarks {
+    fn open(&self, graph: &mut GraphBuilder, plan: &StreamPlan) -> Result<OpenFragment> {
+        graph.open_watermarks(plan, self)
+    }
+
     fn explain(&self, _plan: &StreamPlan) -> String {
         format!(
             "Watermarks of {}{}",

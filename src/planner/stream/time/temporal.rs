@@ -343,6 +343,10 @@ impl GraphBuilder {
 }
 
 impl StreamOpDescription for TemporalOp {
+    fn open(&self, graph: &mut GraphBuilder, plan: &StreamPlan) -> Result<OpenFragment> {
+        graph.open_temporal_join(plan, self)
+    }
+
     fn explain(&self, plan: &StreamPlan) -> String {
         let residual = self.residual.as_ref().map_or(String::new(), |r| format!(" and {}", r.text));
         let kind = if self.is_outer { "left" } else { "inner" };
