@@ -73,6 +73,7 @@ mod tls;
 mod tokens;
 mod transaction_histories;
 mod tutorial;
+mod type_paths;
 mod types;
 mod upgrade;
 mod webhooks;
