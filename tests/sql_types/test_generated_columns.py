@@ -49,3 +49,11 @@ def test_new_and_converted_columns_agree_with_their_generated_ones(postgres, ser
         ALTER TABLE t ADD q float8 DEFAULT random(), ADD h float8 GENERATED ALWAYS AS (q + r) STORED
         SELECT count(*) FROM t WHERE g = r * 2 AND h = q + r""",
     )
+
+
+def test_copy_draws_each_default_once(postgres, server):
+    agree(postgres, server, TABLE)
+    for side in (postgres, server):
+        with side.connection.cursor().copy("COPY t (k) FROM STDIN") as copy:
+            copy.write("1\n2\n3\n")
+    agree(postgres, server, "TABLE t\nSELECT nextval('s'), nextval('t_id_seq')")

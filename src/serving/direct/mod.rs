@@ -45,24 +45,28 @@ enum DirectAbort {
 
 impl From<Error> for DirectAbort {
     fn from(error: Error) -> Self {
-        // After a storage error a fallback would only wait for the store again.
-        if matches!(error.kind(), ErrorKind::User | ErrorKind::Internal) {
-            DirectAbort::FallBack
-        } else {
-            DirectAbort::Failed(error)
+        match error.kind() {
+            ErrorKind::User => DirectAbort::FallBack,
+            // The query engine may still answer. Tests must see the bug.
+            ErrorKind::Internal if !cfg!(debug_assertions) => DirectAbort::FallBack,
+            // After a storage error a fallback would only wait for the store again.
+            _ => DirectAbort::Failed(error),
         }
     }
 }
 
 impl From<arrow::error::ArrowError> for DirectAbort {
-    fn from(_: arrow::error::ArrowError) -> Self {
-        DirectAbort::FallBack
+    fn from(error: arrow::error::ArrowError) -> Self {
+        datafusion::error::DataFusionError::from(error).into()
     }
 }
 
 impl From<datafusion::error::DataFusionError> for DirectAbort {
-    fn from(_: datafusion::error::DataFusionError) -> Self {
-        DirectAbort::FallBack
+    fn from(error: datafusion::error::DataFusionError) -> Self {
+        match eddyline_expr::errors::from_datafusion(error) {
+            bug if bug.kind() == ErrorKind::Internal => bug.into(),
+            _ => DirectAbort::FallBack,
+        }
     }
 }
 
