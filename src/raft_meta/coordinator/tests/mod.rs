@@ -326,7 +326,7 @@ fn a_view_over_two_domains_drains_and_merges_them_and_a_drop_splits_them() {
     assert_eq!(rig.uploaded(dt, at, 1), ["propose commit d1 e1"]);
     assert_eq!(rig.applied(), ["build d1 a1 [3 new]"]);
     assert_eq!(rig.built(BuildTarget::Job(3)), ["inject d1 a1 e2 Plain [2, 3] attach 2"]);
-    assert_eq!(rig.collected(dt, at, 0, &[3]), ["inject d1 a1 e3 Checkpoint [1, 2, 3]"]);
+    assert_eq!(rig.collected(dt, at, 0, &[3]), ["inject d1 a1 e3 Checkpoint [2, 3]"]);
     rig.collected(dt, at, 0, &[3]);
     rig.uploaded(dt, at, 3);
     rig.applied();
