@@ -336,7 +336,7 @@ fn a_view_over_two_domains_drains_and_merges_them_and_a_drop_splits_them() {
         rig.step(MetaRequest::Drop { ids: vec![ObjectId(3)] }.with_ticket(2)),
         ["propose drop [3]"]
     );
-    assert_eq!(rig.applied(), ["inject d1 a1 e4 Plain [1, 2, 3] drop 3"]);
+    assert_eq!(rig.applied(), ["inject d1 a1 e4 Plain [3] drop 3"]);
     assert_eq!(rig.collected(dt, at, 0, &[]), ["reply 2 Done"]);
     assert_eq!(rig.coordinator.domains.len(), 2);
 }
