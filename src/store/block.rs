@@ -6,10 +6,11 @@
 
 use arrow::array::{Array, ArrayRef, BinaryArray, BooleanArray, RecordBatch, RecordBatchOptions};
 use arrow::buffer::{BooleanBuffer, ScalarBuffer};
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{Field, Schema, SchemaRef};
 pub(crate) use eddyline_types::chunk::column_bytes as data_bytes;
 use eddyline_types::{Epoch, Error, Result};
 use std::ops::Bound;
+use std::sync::Arc;
 
 /// The epochs of a block's rows.
 #[derive(Clone, Debug)]
@@ -206,6 +207,24 @@ pub(crate) fn check_write(
         return Err(Error::internal("keys of a write are not strictly ascending"));
     }
     Ok(())
+}
+
+/// A batch of rows from several blocks, under the schema of one. A column may have become nullable
+/// after that block was written.
+pub(crate) fn mixed_batch(
+    schema: SchemaRef,
+    columns: Vec<ArrayRef>,
+    rows: usize,
+) -> Result<RecordBatch> {
+    let fields = || schema.fields().iter().zip(&columns);
+    if fields().all(|(field, column)| field.is_nullable() || column.null_count() == 0) {
+        return batch(schema, columns, rows);
+    }
+    let loosened = fields().map(|(field, column)| {
+        Field::clone(field).with_nullable(field.is_nullable() || column.null_count() > 0)
+    });
+    let schema = Schema::new_with_metadata(Vec::from_iter(loosened), schema.metadata().clone());
+    batch(Arc::new(schema), columns, rows)
 }
 
 /// A batch with the given row count even if it has no columns.

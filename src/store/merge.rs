@@ -469,7 +469,7 @@ impl BlockMerger {
         let columns = (0..schema.fields().len())
             .map(|c| column(&|b| b.rows.column(c).as_ref()))
             .collect::<Result<_>>()?;
-        let rows = block::batch(schema, columns, self.pending)?;
+        let rows = block::mixed_batch(schema, columns, self.pending)?;
         let tombstones = any_tombstone.then(|| {
             self.indices()
                 .into_iter()

@@ -8,7 +8,7 @@ use super::wide::WideColumnWriter;
 use super::zone_map::ZoneMapWriter;
 use crate::block::{BlockEpochs, SortedBlock};
 use crate::filter::{self, BloomFilter};
-use arrow::compute::{concat, concat_batches};
+use arrow::compute::concat;
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 use eddyline_protocol::SstInfo;
@@ -275,7 +275,10 @@ pub(crate) fn join(blocks: &[SortedBlock]) -> Result<SortedBlock> {
     let keys: Vec<&dyn arrow::array::Array> =
         blocks.iter().map(|b| &b.keys as &dyn arrow::array::Array).collect();
     let keys = arrow::array::AsArray::as_binary::<i32>(concat(&keys)?.as_ref()).clone();
-    let rows = concat_batches(&blocks[0].rows.schema(), blocks.iter().map(|b| &b.rows))?;
+    let count = blocks.iter().map(SortedBlock::len).sum();
+    let column = |at| concat(&Vec::from_iter(blocks.iter().map(|b| b.rows.column(at).as_ref())));
+    let columns = (0..blocks[0].rows.num_columns()).map(column).collect::<Result<_, _>>()?;
+    let rows = crate::block::mixed_batch(blocks[0].rows.schema(), columns, count)?;
     let same = match blocks[0].epochs {
         BlockEpochs::Same(first) => blocks
             .iter()
