@@ -21,6 +21,21 @@ def call(server, line, body=None, status=200, **options):
     return response.json() if response.content else None
 
 
+def test_a_write_is_read_as_of_its_epoch(server):
+    call(server, "POST tables", TABLE, 201)
+    call(server, "POST subscriptions", {"name": "s", "from": "t"}, 201)
+    # A large write does not wait for a checkpoint's barrier.
+    epochs = [
+        call(server, "POST tables/t/rows", [{"id": id} for id in range(n)])["epoch"]
+        for n in (2000, 4000, 6000)
+    ]
+    counts = [
+        server.rows(f"SELECT count(*) FROM t FOR SYSTEM_TIME AS OF {epoch}")
+        for epoch in epochs
+    ]
+    assert counts == [[("2000",)], [("4000",)], [("6000",)]]
+
+
 @pytest.mark.cluster_sample
 def test_the_life_of_resources_in_another_database(server):
     server.run(

@@ -194,10 +194,7 @@ impl CommitRequest {
             {
                 return Box::pin(submission.commit_spilled(token, cancel)).await;
             }
-            submission
-                .wait(&receipt, cancel)
-                .await
-                .map(|()| (!receipt.jobs.is_empty()).then_some(receipt.epoch))
+            submission.wait(&receipt, cancel).await.map(|()| readable_epoch(session, &receipt))
         };
         let result = committed.await;
         let proves_rollback = |error: &Error| {
@@ -221,6 +218,15 @@ impl CommitRequest {
         });
         result.map_err(|error| with_cause(session, &jobs, error))
     }
+}
+
+/// An epoch as of which a write is read. History has only the epochs of checkpoints, and the write's
+/// own barrier may have been none.
+fn readable_epoch(session: &Session, receipt: &WriteReceipt) -> Option<Epoch> {
+    let (job, _) = receipt.jobs.first()?;
+    let frontiers = session.frontend.coordinator().frontiers();
+    let committed = frontiers.jobs.get(job).map(|frontier| frontier.committed);
+    committed.max(Some(receipt.epoch))
 }
 
 fn rewires(changes: &[CatalogChange]) -> bool {
