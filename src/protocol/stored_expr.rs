@@ -3,7 +3,7 @@
 
 use crate::catalog::{IndexDef, RelationBody};
 use crate::codec::{added_in, since};
-use crate::constraint::KeyPart;
+use crate::constraint::{IndexDetails, KeyPart, RowExpr};
 use crate::domain_type::DomainType;
 use crate::{ColumnDef, Relation};
 use serde::{Deserialize, Serialize};
@@ -113,12 +113,7 @@ impl Relation {
             all.push((ExprSite::Check(&check.name), &check.condition.sql));
         }
         if let Some(index) = self.index() {
-            let keys = index.details.keys.iter().filter_map(|key| match &key.value {
-                KeyPart::Expression(expr) => Some(expr),
-                KeyPart::Column(_) => None,
-            });
-            let exprs = keys.chain(&index.details.predicate);
-            all.extend(exprs.map(|expr| (ExprSite::Index, &expr.sql)));
+            all.extend(index.details.expressions().map(|expr| (ExprSite::Index, &expr.sql)));
         }
         all
     }
@@ -138,6 +133,17 @@ impl Relation {
             all.extend(keys.chain(&mut details.predicate).map(|expr| &mut expr.sql));
         }
         all
+    }
+}
+
+impl IndexDetails {
+    /// Its keys that are no columns, and its predicate.
+    pub fn expressions(&self) -> impl Iterator<Item = &RowExpr> {
+        let keys = self.keys.iter().filter_map(|key| match &key.value {
+            KeyPart::Expression(expr) => Some(expr),
+            KeyPart::Column(_) => None,
+        });
+        keys.chain(&self.predicate)
     }
 }
 

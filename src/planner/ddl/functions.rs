@@ -85,8 +85,7 @@ pub(super) fn create(
         return Err(Error::unsupported("functions must not use temporary tables"));
     }
     // Tables may still call a dropped function of this name.
-    let mut callers =
-        super::function_callers::follow_replacement(binder, &relation, &function, &planned)?;
+    let mut callers = super::rebinding::follow_replacement(binder, &relation, &function, &planned)?;
     relation.depends_on = planned;
 
     let create = CreateRelation {
@@ -118,8 +117,7 @@ fn replace(
         return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, "cannot change routine kind")
             .with_hint("Drop it first."));
     }
-    let mut ddl =
-        super::function_callers::follow_replacement(binder, existing, &function, planned)?;
+    let mut ddl = super::rebinding::follow_replacement(binder, existing, &function, planned)?;
     // A replacement keeps the owner, the privileges and the name. Only one of an earlier
     // release may need a new name.
     let is_shared = existing.owner != binder.context.user

@@ -2,19 +2,18 @@
 
 use super::create;
 use arrow::datatypes::DataType;
-use eddyline_protocol::ColumnType;
 use eddyline_protocol::catalog::{CatalogChange, DEFAULT_SCHEMA};
 use eddyline_protocol::constraint::CheckConstraint;
 use eddyline_protocol::declared_type::DeclaredType;
 use eddyline_protocol::domain_type::DomainType;
-use eddyline_protocol::{ColumnDef, Relation, RelationBody, RelationKind, StoredExpr};
+use eddyline_protocol::{ColumnDef, ColumnType, Relation, RelationBody, RelationKind, StoredExpr};
 use eddyline_sql::BoundStatement;
 use eddyline_sql::bind::dml::{self, numbering};
 use eddyline_sql::bind::names::{folded, quoted};
 use eddyline_sql::bind::query::{refuse, unsupported};
 use eddyline_sql::bind::{Binder, declared_types, parse_stored_expr, references};
 use eddyline_sql::parse::{ColumnTree, ConstraintKind, ConstraintTree};
-use eddyline_sql::statement::DdlStatement;
+use eddyline_sql::statement::{DdlStatement, DdlStep};
 use eddyline_types::sql_types::UserType;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{
@@ -230,12 +229,11 @@ pub(crate) fn bind_alter(binder: &Binder<'_>, alter: &ast::AlterType) -> Result<
         Some(Position::After(previous)) => find(&previous.value)? + 1,
     };
     labels.insert(at, value.value.clone());
-    Ok(DdlStatement::of_change(
-        TAG,
-        CatalogChange::AddLabel { relation, labels: checked(labels)? },
-        false,
-    )
-    .into())
+    let labels = checked(labels)?;
+    let of = binder.context.catalog.relations.get(&relation).ok_or_else(not_an_enum)?;
+    let mut ddl = super::rebinding::follow_labels(binder, of, &labels)?;
+    ddl.steps.insert(0, DdlStep::Change(CatalogChange::AddLabel { relation, labels }));
+    Ok(ddl.into())
 }
 
 /// Refuses to drop a type while a column of a remaining relation has it.

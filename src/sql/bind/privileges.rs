@@ -187,6 +187,8 @@ fn check_step(binder: &Binder<'_>, step: &DdlStep, ddl: &DdlStatement) -> Result
     let is_new = |schema: &String| {
         ddl.steps.iter().any(|step| matches!(step, DdlStep::Change(CatalogChange::CreateSchema(new)) if new == schema))
     };
+    let adds_label =
+        matches!(ddl.steps.first(), Some(DdlStep::Change(CatalogChange::AddLabel { .. })));
     match step {
         DdlStep::Create(create) => check_create(binder, create),
         DdlStep::CreateIndex(index) => index
@@ -197,6 +199,8 @@ fn check_step(binder: &Binder<'_>, step: &DdlStep, ddl: &DdlStatement) -> Result
             object: PrivilegeObject::Schema(schema),
             owner,
         }) if is_new(schema) => check_member(binder, owner),
+        // Constraints follow the labels of a type, whoever owns them.
+        DdlStep::Change(CatalogChange::Relocate { .. }) if adds_label => Ok(()),
         DdlStep::Change(change) => check_change(binder, change),
         DdlStep::Clear(dml, _) => check_dml(binder, dml),
         DdlStep::Fill(dml) => check_numbered(binder, dml.relation, &dml.numbered),

@@ -91,6 +91,14 @@ pub fn qualified_in(text: &str, catalog: &Catalog, schema: &str) -> String {
     )
 }
 
+/// Whether a search path finds an object, and none of its name before it.
+fn is_first_on_path(object: &Relation, catalog: &Catalog, path: &[String]) -> bool {
+    let has_name = |schema: &&String| {
+        **schema == object.schema_name || catalog.find(schema, &object.name).is_some()
+    };
+    path.iter().find(has_name) == Some(&object.schema_name)
+}
+
 fn qualified_as_written(
     text: &str,
     catalog: &Catalog,
@@ -152,7 +160,7 @@ fn qualified_as_written(
             }
             _ => continue,
         };
-        if let Some(found) = found.filter(|found| !path.contains(&found.schema_name)) {
+        if let Some(found) = found.filter(|found| !is_first_on_path(found, catalog, path)) {
             let prefix = format!("{}.", quote_ident(&found.schema_name));
             result.insert_str(
                 byte_of(text, token.span.start) + inside,

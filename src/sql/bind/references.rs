@@ -51,7 +51,10 @@ fn constant(mut expr: &ast::Expr) -> Option<(String, Span)> {
     while let ast::Expr::Cast { expr: inner, .. } | ast::Expr::Nested(inner) = expr {
         expr = inner;
     }
-    let ast::Expr::Value(value) = expr else { return None };
+    let (ast::Expr::Value(value) | ast::Expr::TypedString(ast::TypedString { value, .. })) = expr
+    else {
+        return None;
+    };
     Some((value.value.clone().into_string()?, value.span))
 }
 
@@ -125,6 +128,11 @@ impl Visitor for MentionFinder {
                 self.name(ReferenceKind::Function(arguments(call).len()), &call.name);
             }
             ast::Expr::Cast { expr, data_type: ast::DataType::Regclass, .. } => {
+                self.relation(constant(expr));
+            }
+            ast::Expr::TypedString(ast::TypedString {
+                data_type: ast::DataType::Regclass, ..
+            }) => {
                 self.relation(constant(expr));
             }
             ast::Expr::Cast { data_type, .. }
@@ -300,9 +308,14 @@ pub fn following(expr: &StoredExpr, of: &Relation, [before, after]: [&Catalog; 2
 /// An expression of a relation in `schema` for a reader with another search path.
 pub fn qualified(expr: &StoredExpr, schema: &str, catalog: &Catalog, path: &[String]) -> String {
     let edit = |(mention, object): (Mention, Option<&Arc<Relation>>)| {
-        let schema = &object.filter(|_| mention.schema.is_none())?.schema_name;
-        let spelling = mention.spelling(Some(schema), &mention.name);
-        (!path.contains(schema)).then_some((mention.bytes, spelling))
+        // The name of a dropped object must not find one in another schema.
+        let is_recorded =
+            expr.references.iter().flatten().any(|one| *one == mention.in_schema(schema));
+        let own = object.map(|of| of.schema_name.as_str()).or(is_recorded.then_some(schema))?;
+        let found =
+            path.iter().find(|schema| target(&mention.in_schema(schema), catalog).is_some());
+        let is_clear = mention.schema.is_some() || found.is_some_and(|found| found == own);
+        (!is_clear).then(|| (mention.bytes.clone(), mention.spelling(Some(own), &mention.name)))
     };
     let edits = resolved(expr, schema, catalog).into_iter().filter_map(edit);
     edited(expr, edits.collect()).unwrap_or_else(|| expr.text.clone())
@@ -345,12 +358,15 @@ pub fn left_dangling(catalog: &Catalog, dropped: &[Arc<Relation>]) -> Vec<String
             object.name
         )
     };
-    users(catalog, dropped).into_iter().map(warning).collect()
+    let is_dropped = |id| dropped.iter().any(|gone| gone.id == id);
+    let owned = catalog.relations.values().filter(|of| of.owning_table().is_some_and(is_dropped));
+    let all = Vec::from_iter(dropped.iter().chain(owned).cloned());
+    users(catalog, &all).into_iter().map(warning).collect()
 }
 
 impl Binder<'_> {
     /// A new expression of a relation in `schema`. Its names mean what they do in this session.
-    pub(crate) fn stored_expr(&self, text: &str, schema: &str) -> StoredExpr {
+    pub fn stored_expr(&self, text: &str, schema: &str) -> StoredExpr {
         let catalog = self.context.catalog;
         // The scripts of pg_dump have no search path.
         let own = stored_names::search_path(schema, None);

@@ -105,12 +105,15 @@ fn is_l1_distance(parser: &Parser<'_>) -> bool {
 /// Expressions of PostgreSQL that start with a word which sqlparser would take for a column or
 /// call.
 fn keyword_prefix(parser: &mut Parser<'_>) -> Result<Option<Expr>, ParserError> {
-    let [first, second, _, _, fifth] = parser.peek_tokens_ref().map(|token| &token.token);
+    let [first, second, third, fourth, fifth] = parser.peek_tokens_ref().map(|token| &token.token);
     let is_string = |token: &Token| matches!(token, Token::SingleQuotedString(_));
     if starts_query(parser) {
         return parser.parse_query().map(|query| Some(Expr::Subquery(query)));
     }
+    let is_qualified_type =
+        matches!((first, second, third), (Token::Word(_), Token::Period, Token::Word(_)));
     if (is_string(second) && is_custom_type(first))
+        || (is_qualified_type && is_string(fourth))
         || (is_word(first, "interval") && *second == Token::LParen && is_string(fifth))
     {
         let (data_type, value) = (parser.parse_data_type()?, parser.parse_value()?);

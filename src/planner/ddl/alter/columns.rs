@@ -331,9 +331,11 @@ impl AlterTableBinder<'_, '_> {
         default: Option<&ast::Expr>,
     ) -> Result<()> {
         self.check_plain(&self.new.columns[position])?;
-        self.new.columns[position].default = default
+        let text = default
             .map(|default| dml::default_text(self.binder, default, &self.new.columns[position]))
             .transpose()?;
+        self.new.columns[position].default =
+            text.map(|text| self.binder.stored_expr(&text, &self.new.schema_name));
         Ok(())
     }
 

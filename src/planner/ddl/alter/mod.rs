@@ -21,6 +21,7 @@ use eddyline_protocol::{ColumnDef, Relation, RelationBody, RelationKind};
 use eddyline_sql::bind::column_values::required_generated;
 use eddyline_sql::bind::qualify::qualified_in;
 use eddyline_sql::bind::query::refuse;
+use eddyline_sql::bind::references;
 use eddyline_sql::bind::{Binder, dml};
 use eddyline_sql::parse::{AlterAction, AlterTree, LocatedName};
 use eddyline_sql::redaction::definition;
@@ -441,7 +442,26 @@ impl AlterTableBinder<'_, '_> {
         }))])
     }
 
+    /// Warnings about other expressions that name the sequence of a dropped column or identity.
+    fn left_dangling(&self) -> Vec<String> {
+        let mut after = self.binder.context.catalog.clone();
+        after.relations.insert(self.old.id, Arc::new(self.new.clone()));
+        let is_lost = |name: &String| {
+            let mut columns = self.old.columns.iter().zip(&self.new.columns);
+            columns.find(|(old, _)| old.name == *name).is_some_and(|(old, new)| {
+                new.hidden || old.identity.is_some() && new.identity.is_none()
+            })
+        };
+        let is_dropped = |of: &&Arc<Relation>| {
+            let owner = of.sequence().and_then(|sequence| sequence.owner.as_ref());
+            owner.is_some_and(|(table, column)| *table == self.old.id && is_lost(column))
+        };
+        let dropped = Vec::from_iter(after.relations.values().filter(is_dropped).cloned());
+        if dropped.is_empty() { Vec::new() } else { references::left_dangling(&after, &dropped) }
+    }
+
     fn finish(mut self) -> Result<BoundStatement> {
+        let warnings = self.left_dangling();
         let mut own = Vec::new();
         // DISTRIBUTED BY goes with the primary key that it referred to.
         if self.new.key != self.old.key
@@ -477,6 +497,7 @@ impl AlterTableBinder<'_, '_> {
             .dedup_by(|a, b| matches!((a, b), (DdlStep::Lock(a), DdlStep::Lock(b)) if a == b));
         let at = self.steps.partition_point(|step| phase(step).0 < 2);
         self.steps.splice(at..at, own);
-        Ok(DdlStatement { notices: self.notices, ..DdlStatement::new(TAG, self.steps) }.into())
+        Ok(DdlStatement { notices: self.notices, warnings, ..DdlStatement::new(TAG, self.steps) }
+            .into())
     }
 }

@@ -50,7 +50,7 @@ fn converted(
 }
 
 /// The enum type whose labels a call holds.
-pub(crate) fn ranked_type(expr: &Expr) -> Option<ObjectId> {
+pub fn ranked_type(expr: &Expr) -> Option<ObjectId> {
     match expr {
         Expr::ScalarFunction(call) if call.name() == RANK => {
             Some(ObjectId(i64::try_from(call.args.last()?.as_literal()?.clone()).ok()? as u32))

@@ -32,7 +32,8 @@ mod windows;
 
 pub(super) use aggregates::aggregate_call;
 pub(super) use calls::{call_syntax, plain_arguments};
-pub(super) use enums::{order_key, ranked_type};
+pub(super) use enums::order_key;
+pub use enums::ranked_type;
 pub(super) use sql_functions::FunctionFrame;
 pub(crate) use subqueries::opaque;
 pub(super) use value::{TypeDetail, equality_key, sort_key};

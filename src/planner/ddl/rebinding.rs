@@ -1,12 +1,16 @@
-//! What replacing a function does to the constraints, generated columns and indexes that call it.
+//! Compiled expressions hold the bodies of functions and the labels of enums. This binds constraints
+//! again when those change, and reports the generated columns and indexes that cannot follow.
 
+use datafusion::logical_expr::Expr;
+use eddyline_expr::encode::decode;
+use eddyline_expr::walk::WalkTree;
 use eddyline_protocol::catalog::CatalogChange;
-use eddyline_protocol::constraint::CheckConstraint;
+use eddyline_protocol::constraint::{CheckConstraint, RowExpr};
 use eddyline_protocol::domain_type::DomainType;
 use eddyline_protocol::function::FunctionDef;
 use eddyline_protocol::role::ROOT;
-use eddyline_protocol::stored_expr::ExprSite;
 use eddyline_protocol::{Catalog, ColumnDef, Relation, RelationBody, RelationKind, StoredExpr};
+use eddyline_sql::bind::expr::ranked_type;
 use eddyline_sql::bind::{Binder, dml, references, stored_names};
 use eddyline_sql::statement::{BindContext, DdlStatement, DdlStep};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
@@ -28,55 +32,72 @@ pub(super) fn follow_replacement(
         old.id,
         Arc::new(Relation { body: RelationBody::Function(new.clone()), ..old.clone() }),
     );
-    let dependents = before.with_dependents([old.id]);
-    let domains = Vec::from_iter(
-        dependents
-            .iter()
-            .filter_map(|id| before.relations.get(id))
-            .filter(|of| of.kind() == RelationKind::Type),
-    );
-    let mut callers = FunctionCallers {
-        binder,
-        replaced: old,
-        after,
-        changed: dependents.clone(),
-        is_inlined: !is_procedural(new) && !reads.iter().filter_map(function).any(is_procedural),
-        notices: Vec::new(),
-    };
-    // A cast has the constraints of its domain.
-    for domain in domains {
-        let now = callers.follow(domain)?;
-        callers.after.relations.insert(domain.id, Arc::new(now));
-    }
-    callers.notices.clear();
-    let mut rewritten = Vec::new();
-    for relation in before.relations.values() {
-        rewritten.extend(Some(callers.follow(relation)?).filter(|now| *now != **relation));
-    }
-    let schemas = [&old.schema_name; 2].map(String::clone);
-    let step = (!rewritten.is_empty()).then(|| {
-        DdlStep::Change(CatalogChange::Relocate { rewritten, schemas, moved: Some(Vec::new()) })
-    });
-    Ok(DdlStatement {
-        notices: callers.notices,
-        ..DdlStatement::new("CREATE FUNCTION", Vec::from_iter(step))
-    })
+    let is_inlined = !is_procedural(new) && !reads.iter().filter_map(function).any(is_procedural);
+    ExprRebinder::new(binder, old, after, is_inlined).rebind_all("CREATE FUNCTION")
 }
 
-struct FunctionCallers<'a> {
+/// The steps and notices that go after the new labels of an enum.
+pub(super) fn follow_labels(
+    binder: &Binder<'_>,
+    of: &Relation,
+    labels: &[String],
+) -> Result<DdlStatement> {
+    let mut after = binder.context.catalog.clone();
+    after.set_labels(of.id, labels);
+    ExprRebinder::new(binder, of, after, true).rebind_all("ALTER TYPE")
+}
+
+struct ExprRebinder<'a> {
     binder: &'a Binder<'a>,
     replaced: &'a Relation,
     /// With the new definition.
     after: Catalog,
-    /// The replaced function, and the functions and types that depend on it.
+    /// The replaced function or enum, and the functions and types that depend on it.
     changed: Vec<ObjectId>,
     /// The new definition is SQL throughout.
     is_inlined: bool,
     notices: Vec<String>,
 }
 
-impl FunctionCallers<'_> {
-    /// Whether an expression calls a changed function. Fails if it no longer could.
+impl<'a> ExprRebinder<'a> {
+    fn new(
+        binder: &'a Binder<'a>,
+        replaced: &'a Relation,
+        after: Catalog,
+        is_inlined: bool,
+    ) -> Self {
+        let changed = binder.context.catalog.with_dependents([replaced.id]);
+        ExprRebinder { binder, replaced, after, changed, is_inlined, notices: Vec::new() }
+    }
+
+    fn rebind_all(mut self, tag: &str) -> Result<DdlStatement> {
+        let before = self.after.clone();
+        let changed = self.changed.iter().filter_map(|id| before.relations.get(id));
+        // A cast has the constraints of its domain.
+        for domain in Vec::from_iter(changed.filter(|of| of.kind() == RelationKind::Type)) {
+            let now = self.follow(domain)?;
+            self.after.relations.insert(domain.id, Arc::new(now));
+        }
+        self.notices.clear();
+        let mut rewritten = Vec::new();
+        for relation in before.relations.values() {
+            rewritten.extend(Some(self.follow(relation)?).filter(|now| *now != **relation));
+        }
+        let schemas = [&self.replaced.schema_name; 2].map(String::clone);
+        let step = (!rewritten.is_empty()).then(|| {
+            DdlStep::Change(CatalogChange::Relocate { rewritten, schemas, moved: Some(Vec::new()) })
+        });
+        Ok(DdlStatement { notices: self.notices, ..DdlStatement::new(tag, Vec::from_iter(step)) })
+    }
+
+    /// Whether a compiled expression holds the labels of the changed type.
+    fn holds_labels(&self, compiled: &RowExpr) -> bool {
+        let is_ranked = |part: &Expr| ranked_type(part) == Some(self.replaced.id);
+        self.replaced.kind() == RelationKind::Type
+            && decode(&compiled.expr.bytes).is_ok_and(|expr| expr.has(is_ranked))
+    }
+
+    /// Whether an expression names a changed object. Fails if it no longer could.
     fn is_affected(
         &self,
         expr: &StoredExpr,
@@ -123,9 +144,12 @@ impl FunctionCallers<'_> {
             }
             self.follow_type(column, was)?;
         }
-        for (_, expr) in was.expressions().into_iter().filter(|(site, _)| *site == ExprSite::Index)
-        {
-            if self.is_affected(expr, was, format_args!("Index {}", was.name))? {
+        for compiled in was.index().into_iter().flat_map(|index| index.details.expressions()) {
+            let is_stale = match self.replaced.kind() {
+                RelationKind::Type => self.holds_labels(compiled),
+                _ => self.is_affected(&compiled.sql, was, format_args!("Index {}", was.name))?,
+            };
+            if is_stale {
                 self.notices.push(format!(
                     "index \"{}\" keeps the previous definition until it is created again",
                     was.name
@@ -176,11 +200,8 @@ impl FunctionCallers<'_> {
     /// As in PostgreSQL, existing rows are not checked again.
     fn recompile(&mut self, checks: &mut [CheckConstraint], of: &Relation) -> Result<()> {
         for CheckConstraint { name, condition, .. } in checks {
-            if !self.is_affected(
-                &condition.sql,
-                of,
-                format_args!("Constraint {name} on {}", of.name),
-            )? {
+            let what = format_args!("Constraint {name} on {}", of.name);
+            if !self.is_affected(&condition.sql, of, what)? && !self.holds_labels(condition) {
                 continue;
             }
             match self.bind_for(of, |binder| {
