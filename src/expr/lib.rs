@@ -47,6 +47,7 @@ pub mod rounding;
 pub mod rules;
 pub mod running;
 pub mod scalar_subquery;
+pub mod sequence_calls;
 pub mod statement_time;
 pub mod statistics;
 mod sums;

@@ -28,6 +28,7 @@ use eddyline_expr::bound::{BoundQuery, RelationSource, StepSource};
 use eddyline_expr::guard::guard_plan;
 use eddyline_expr::range_keys::with_range_keys;
 use eddyline_expr::rules;
+use eddyline_expr::sequence_calls;
 use eddyline_expr::walk::{WalkPlan, WalkTree};
 use eddyline_types::{Error, Result, SqlState};
 use futures::stream::{BoxStream, StreamExt};
@@ -131,6 +132,10 @@ impl PlannerStates {
             (true, true) => self.simple.clone(),
             (true, false) => self.all.clone(),
         };
+        // The session has one last number for all partitions.
+        if sequence_calls::plan_calls(plan, sequence_calls::READERS) {
+            state.config_mut().options_mut().execution.target_partitions = 1;
+        }
         state.mark_start_execution();
         state.execution_props_mut().query_execution_start_time =
             arrow::temporal_conversions::timestamp_us_to_datetime(

@@ -166,11 +166,13 @@ impl TableSinkWriter {
         session.variables.set("on_duplicate_key", "overwrite")?;
         let names: Vec<String> =
             self.columns.iter().map(|at| table.columns[*at].name.clone()).collect();
-        let copy = copy::bind_columns(
-            &session,
-            &format!("{}.{}", copy::quoted(schema), copy::quoted(&table.name)),
-            &names,
-        )?;
+        let name = format!("{}.{}", copy::quoted(schema), copy::quoted(&table.name));
+        let mut copy = copy::bind_columns(&session, &name, &names)?;
+        if copy.calls_session() {
+            // A default must not act as a superuser.
+            session.variables.set("role", owner)?;
+            copy = copy::bind_columns(&session, &name, &names)?;
+        }
         if let Some((_, sequence)) = copy
             .numbered
             .iter()

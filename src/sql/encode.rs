@@ -7,8 +7,8 @@ use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::functions::REVISED;
 use eddyline_expr::operators::Arithmetic;
 use eddyline_expr::ordering::CANONICAL;
-use eddyline_expr::walk::WalkPlan;
-use eddyline_expr::{casts, encode, pg_types};
+use eddyline_expr::walk::{WalkPlan, WalkTree};
+use eddyline_expr::{casts, encode, pg_types, registry};
 use eddyline_protocol::plan;
 use eddyline_types::Result;
 use eddyline_types::numeric::NumberType;
@@ -24,6 +24,17 @@ pub fn encode_expr(expr: &Expr, schema: &DFSchema) -> Result<plan::Expr> {
         text: text(expr),
         data_type: field.data_type().clone(),
         nullable: field.is_nullable(),
+    })
+}
+
+/// Whether an expression calls a function of the session, such as `nextval`. Its encoded form could
+/// not be read back.
+pub(crate) fn calls_session(expr: &Expr) -> bool {
+    expr.has(|part| match part {
+        Expr::ScalarFunction(call) => {
+            registry::scalar(call.name()).is_none() && crate::routines::as_call(part).is_none()
+        }
+        _ => false,
     })
 }
 

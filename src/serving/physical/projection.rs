@@ -14,6 +14,7 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use eddyline_expr::compiled::into_column;
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::memory::{self, BatchSplitter};
+use eddyline_expr::sequence_calls::READERS;
 use eddyline_expr::walk::WalkTree;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -100,7 +101,7 @@ pub(super) fn batch_of(
 /// Whether an expression reads the number that a sequence gave last.
 fn reads_sequence(expr: &dyn PhysicalExpr) -> bool {
     let call = expr.downcast_ref::<ScalarFunctionExpr>();
-    call.is_some_and(|call| matches!(call.name(), "currval" | "lastval"))
+    call.is_some_and(|call| READERS.contains(&call.name()))
         || expr.children().into_iter().any(|child| reads_sequence(child.as_ref()))
 }
 

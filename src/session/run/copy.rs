@@ -16,7 +16,9 @@ use crate::write::{commit, statement};
 use arrow::array::{ArrayRef, AsArray, RecordBatch, RecordBatchOptions, new_null_array};
 use arrow::datatypes::{Field, Schema};
 use eddyline_connect::UndecodedRecord;
-use eddyline_expr::{CompiledExpr, assignment};
+use eddyline_env::clock::StatementTime;
+use eddyline_env::spawn;
+use eddyline_expr::assignment;
 use eddyline_protocol::{Catalog, Relation};
 use eddyline_serving::CancelToken;
 use eddyline_serving::write::spilled::working_bytes;
@@ -301,11 +303,18 @@ pub(crate) async fn new_rows(
         .collect();
     let numbers = session.numbers.clone();
     let sent = cancel.race(numbers.fill(sent, &numbered)).await?;
-    let mut columns = Vec::with_capacity(copy.exprs.len());
-    for expr in &copy.exprs {
-        columns
-            .push(CompiledExpr::compile(&expr.bytes, sent.schema_ref())?.evaluate_strict(&sent)?);
-    }
+    let columns = if copy.calls_session() {
+        let copy = copy.clone();
+        let sent = sent.clone();
+        let cancel = cancel.clone();
+        let time = StatementTime::current();
+        let evaluate = time.scope(async move { copy.evaluate(&sent, &|| cancel.check()) });
+        spawn::query(evaluate)
+            .await
+            .map_err(|e| Error::internal(format!("a default failed: {e}")))??
+    } else {
+        copy.evaluate(&sent, &|| cancel.check())?
+    };
     let full =
         eddyline_serving::write::rows::with_late_columns(columns, &copy.late, sent.num_rows())?;
     eddyline_serving::write::rows::fitted(&relation, full).map(|rows| (relation, rows))

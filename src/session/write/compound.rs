@@ -50,6 +50,17 @@ impl StepRunner<'_> {
     }
 
     async fn modify(&self, step: &DmlStatement) -> Result<DmlRows> {
+        let rows = self.changed_rows(step).await?;
+        if step.returns_last_number && rows.affected > 1 {
+            return Err(Error::unsupported(
+                "currval and lastval in RETURNING are supported only for one row",
+            )
+            .with_hint("Return the column that holds the number."));
+        }
+        Ok(rows)
+    }
+
+    async fn changed_rows(&self, step: &DmlStatement) -> Result<DmlRows> {
         let StepRunner { session, point, parameters, cancel, .. } = *self;
         let (serving, rows) =
             (session.frontend.serving(), &with_results(&step.rows, &self.results)?);

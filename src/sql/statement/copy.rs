@@ -1,7 +1,12 @@
 //! Bound COPY statements and their options.
 
+use arrow::array::{ArrayRef, RecordBatch};
+use arrow::compute::concat;
+use datafusion::logical_expr::Expr as Logical;
+use eddyline_expr::CompiledExpr;
+use eddyline_expr::sequence_calls::{self, READERS};
 use eddyline_protocol::plan::Expr;
-use eddyline_types::ObjectId;
+use eddyline_types::{ObjectId, Result};
 
 /// A bound COPY FROM STDIN.
 #[derive(Clone, Debug)]
@@ -12,13 +17,41 @@ pub struct CopyIn {
     pub columns: Vec<usize>,
     /// Further columns, which get the next numbers of sequences.
     pub numbered: Vec<(usize, ObjectId)>,
-    /// For each column of the table but the hidden row id: an expression over the sent columns and
-    /// the numbered ones.
-    pub exprs: Vec<Expr>,
+    /// For each column of the table but the hidden row id: an expression over the positions of the
+    /// sent columns and the numbered ones. It may call the session's functions.
+    pub exprs: Vec<Logical>,
     /// The generated columns that are then computed from that row.
     pub late: Vec<(usize, Expr)>,
     /// The data format.
     pub options: CopyOptions,
+}
+
+impl CopyIn {
+    /// Whether a default calls a function of the session, which acts as its user.
+    pub fn calls_session(&self) -> bool {
+        self.exprs.iter().any(crate::encode::calls_session)
+    }
+
+    /// The values of `exprs`. This blocks if it [calls the session](Self::calls_session).
+    pub fn evaluate(
+        &self,
+        sent: &RecordBatch,
+        check_cancelled: &dyn Fn() -> Result<()>,
+    ) -> Result<Vec<ArrayRef>> {
+        let compile = |expr| CompiledExpr::from_logical(expr, sent.schema_ref());
+        let exprs = self.exprs.iter().map(compile).collect::<Result<Vec<_>>>()?;
+        let evaluate = |rows: &RecordBatch| {
+            exprs.iter().map(|expr| expr.evaluate_strict(rows)).collect::<Result<Vec<_>>>()
+        };
+        let has_reader = self.exprs.iter().any(|expr| sequence_calls::calls(expr, READERS));
+        if !has_reader || sent.num_rows() < 2 {
+            return evaluate(sent);
+        }
+        let row = |at| check_cancelled().and_then(|()| evaluate(&sent.slice(at, 1)));
+        let rows = (0..sent.num_rows()).map(row).collect::<Result<Vec<_>>>()?;
+        let column = |at: usize| concat(&Vec::from_iter(rows.iter().map(|row| row[at].as_ref())));
+        Ok((0..exprs.len()).map(column).collect::<Result<_, _>>()?)
+    }
 }
 
 /// Format of COPY.

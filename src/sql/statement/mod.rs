@@ -530,6 +530,9 @@ pub struct DmlStatement {
     pub direct: Option<Arc<eddyline_expr::direct::DirectPlan>>,
     /// Columns of `rows` that hold NULL and are filled from sequences.
     pub numbered: Vec<(usize, ObjectId)>,
+    /// RETURNING reads the last number of a sequence that the rows draw from. It runs after all of
+    /// them, so it is right only for one row.
+    pub returns_last_number: bool,
 }
 
 /// Rows from one key or from no table: expressions over the columns that were read, and then the

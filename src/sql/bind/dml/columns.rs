@@ -8,6 +8,7 @@ use crate::bind::query::{QueryBinder, RowOrder, plans, refuse};
 use crate::bind::{Binder, output, references};
 use datafusion::common::DFSchema;
 use datafusion::logical_expr::{EmptyRelation, Expr, LogicalPlan};
+use eddyline_expr::sequence_calls::READERS;
 use eddyline_protocol::catalog::DEFAULT_SCHEMA;
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{ColumnDef, Relation, RelationKind, StoredExpr};
@@ -182,10 +183,24 @@ pub fn stored_default(binder: &Binder<'_>, column: &ColumnDef) -> Result<Expr> {
 
 /// Whether the statement or a default may read the number that a row has just drawn.
 fn reads_sequences(binder: &Binder<'_>, relation: &Relation) -> bool {
-    const READERS: &[&str] = &["currval", "lastval"];
     let mut defaults = relation.columns.iter().filter_map(ColumnDef::effective_default);
     matches!(&binder.parsed.tree, crate::parse::StatementTree::Sql(tree) if references::calls(tree, READERS))
         || defaults.any(|text| parse_expr(text).is_ok_and(|expr| references::calls(&expr, READERS)))
+}
+
+/// The sequence of a column's default, if it can number all rows at once.
+pub(super) fn batched_sequence(
+    binder: &Binder<'_>,
+    relation: &Relation,
+    column: &ColumnDef,
+) -> Result<Option<Arc<Relation>>> {
+    // Only a recorded sequence numbers rows with the privileges of the table's owner.
+    let is_read = |sequence: &Relation| {
+        let object = PrivilegeObject::Relation(sequence.id);
+        reads_sequences(binder, relation)
+            && binder.context.catalog.has_privilege(binder.context.user, Privilege::Usage, &object)
+    };
+    Ok(numbering::of_default(binder, column)?.filter(|sequence| !is_read(sequence)))
 }
 
 /// The default of an omitted column. A sequence default is recorded in `numbered` at `place`, and
@@ -199,13 +214,7 @@ pub(crate) fn omitted_column_value(
 ) -> Result<Expr> {
     // Columns that are computed from others need their values at once.
     let is_alone = relation.columns.iter().all(|c| c.generated.is_none());
-    // Only a recorded sequence numbers rows with the privileges of the table's owner.
-    let is_read = |sequence: &Relation| {
-        let object = PrivilegeObject::Relation(sequence.id);
-        reads_sequences(binder, relation)
-            && binder.context.catalog.has_privilege(binder.context.user, Privilege::Usage, &object)
-    };
-    match numbering::of_default(binder, column)?.filter(|sequence| is_alone && !is_read(sequence)) {
+    match batched_sequence(binder, relation, column)?.filter(|_| is_alone) {
         Some(sequence) => {
             numbered.push((place, sequence.id));
             null(&column.ty.data_type)

@@ -8,7 +8,7 @@ use super::update::refuse_append_only;
 use crate::bind::Binder;
 use crate::bind::names::folded;
 use crate::bind::query::{QueryBinder, plans};
-use crate::encode::encode_expr;
+use crate::encode::{calls_session, encode_expr};
 use crate::statement::{ConflictClause, DmlKind};
 use arrow::datatypes::{DataType, Field, Schema};
 use datafusion::common::{Column, DFSchema, DFSchemaRef, JoinType};
@@ -200,15 +200,21 @@ impl QueryBinder<'_> {
         )))
     }
 
-    /// The writer cannot run subqueries. An upsert with one becomes an update of the keys that
-    /// exist and an insert of the others.
+    /// The writer cannot run subqueries or the session's functions. An upsert with one becomes an
+    /// update of the keys that exist and an insert of the others.
     pub(super) fn without_conflict_subqueries(
         &mut self,
         mut change: TableModification,
     ) -> Result<Vec<TableModification>> {
-        let has_subquery = |(_, action): &mut (_, ConflictAction)| matches!(action, ConflictAction::Update { row, filter, .. } if row.iter().chain(&*filter).any(plans::has_subquery));
+        let needs_query = |expr: &Expr| plans::has_subquery(expr) || calls_session(expr);
+        let has_query = |(_, action): &mut (_, ConflictAction)| match action {
+            ConflictAction::Update { row, filter, .. } => {
+                row.iter().chain(&*filter).any(needs_query)
+            }
+            _ => false,
+        };
         let Some((arbiters, ConflictAction::Update { row, filter, schema, stored })) =
-            change.conflict.take_if(has_subquery)
+            change.conflict.take_if(has_query)
         else {
             return Ok(vec![change]);
         };
@@ -226,7 +232,7 @@ impl QueryBinder<'_> {
             relation.has_primary_key() && key.is_covering() && !key.details.are_nulls_equal;
         crate::bind::query::refuse(&[(
             !is_plain,
-            "a subquery in ON CONFLICT DO UPDATE with this kind of unique index",
+            "a subquery or session function in ON CONFLICT DO UPDATE with this kind of unique index",
         )])?;
         refuse_append_only(&relation, "ON CONFLICT DO UPDATE")?;
         self.binder.read(&relation)?;

@@ -1,14 +1,13 @@
 //! COPY FROM and COPY TO.
 
-use super::numbering;
 use crate::bind::names::quoted;
 use crate::bind::{Binder, connections, dml, query};
-use crate::encode::encode_expr;
 use crate::parse::{CopySource, CopyTree};
 use crate::statement::{BoundStatement, CopyIn, CopyOptions, FeedDestination};
 use arrow::datatypes::{Field, Schema};
 use datafusion::common::{Column, DFSchema};
 use datafusion::logical_expr::Expr;
+use eddyline_expr::encode::positional;
 use eddyline_protocol::Relation;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast;
@@ -102,7 +101,7 @@ pub(crate) fn rows_into(
         let as_sent = Expr::Column(Column::new_unqualified(&column.name));
         let value = if targets.contains(&position) {
             as_sent
-        } else if let Some(sequence) = numbering::of_default(binder, column)? {
+        } else if let Some(sequence) = super::columns::batched_sequence(binder, relation, column)? {
             numbered.push((position, sequence.id));
             as_sent
         } else {
@@ -119,7 +118,8 @@ pub(crate) fn rows_into(
     let schema = DFSchema::try_from(Schema::new(fields)).map_err(|e| binder.failure(e))?;
     dml::add_generated(binder, relation, &mut values)?;
     let row = Vec::from_iter(values.into_values());
-    let exprs = row.iter().map(|e| encode_expr(e, &schema)).collect::<Result<_>>()?;
+    row.iter().try_for_each(crate::routines::check_absent)?;
+    let exprs = row.iter().map(|e| positional(e, &schema)).collect::<Result<_>>()?;
     let late = super::generated::encode_late(binder, relation, &row)?;
     Ok(CopyIn { relation: relation.id, columns: targets, exprs, late, numbered, options })
 }

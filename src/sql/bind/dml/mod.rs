@@ -50,6 +50,8 @@ pub struct TableModification {
     /// With the arbiters.
     conflict: Option<(Vec<ObjectId>, ConflictAction)>,
     returning: Option<ReturningClause>,
+    /// See [`DmlStatement::returns_last_number`].
+    returns_last_number: bool,
     /// The tables and columns of FROM or USING.
     others: Option<NameScope>,
 }
@@ -69,6 +71,7 @@ impl TableModification {
             numbered: Vec::new(),
             conflict: None,
             returning: None,
+            returns_last_number: false,
             others: None,
         }
     }
@@ -83,6 +86,7 @@ impl TableModification {
             numbered,
             conflict,
             returning,
+            returns_last_number,
             others: _,
         } = self;
         let columns = relation
@@ -118,6 +122,7 @@ impl TableModification {
                 .map(|(arbiters, action)| action.encode(binder, &relation, arbiters, parameters))
                 .transpose()?,
             numbered,
+            returns_last_number,
             locking: Vec::new(),
         })
     }

@@ -2,6 +2,7 @@
 //! the step's result.
 
 use super::TableModification;
+use super::numbering::{drawn_sequences, reads_drawn};
 use crate::bind::expr::TypedExpr;
 use crate::bind::query::scope::{FromItem, NameScope};
 use crate::bind::query::{QueryBinder, RowOrder, RowSet, origin, plans};
@@ -62,6 +63,7 @@ impl QueryBinder<'_> {
         is_alone: bool,
     ) -> Result<Option<RowSet>> {
         let relation = change.relation.clone();
+        let drawn = drawn_sequences(self.binder, change);
         let mut changed = self.stored(&relation, name, false)?;
         changed.scope.tables[0].schema =
             (name == relation.name).then(|| relation.schema_name.clone());
@@ -73,12 +75,12 @@ impl QueryBinder<'_> {
             self.ctes.truncate(before.1);
             self.nesting = before.2;
             let both = self.with_others(change, changed, others)?;
-            return self
-                .list_over(&both, list)
-                .and_then(|items| self.project(both.plan, items, RowOrder::default()))
-                .map(Some);
+            let items = self.list_over(&both, list)?;
+            change.returns_last_number = reads_drawn(self.binder, &drawn, &items);
+            return self.project(both.plan, items, RowOrder::default()).map(Some);
         }
         let items = own?;
+        change.returns_last_number = reads_drawn(self.binder, &drawn, &items);
         if is_alone
             && items.iter().all(|(_, value)| is_of_row(&value.expr) && !value.has_padded_parts())
         {

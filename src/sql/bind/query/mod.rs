@@ -27,6 +27,7 @@ mod statement;
 mod table_functions;
 pub(crate) mod time_windows;
 mod traversal;
+mod values;
 
 pub use from::scan;
 pub(crate) use statement::locked_rows;

@@ -3,13 +3,10 @@
 use super::scope::{FromItem, ScopeColumn, find_column};
 use super::{OrderSource, QueryBinder, RowOrder, RowSet, plans};
 use crate::bind::expr::{TypedExpr, equality_key};
-use arrow::datatypes::{Field, Schema};
-use datafusion::common::{DFSchema, JoinType};
-use datafusion::logical_expr::{Expr, LogicalPlan, Values};
-use eddyline_expr::errors::from_datafusion;
+use datafusion::common::JoinType;
+use datafusion::logical_expr::{Expr, LogicalPlan};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, SetOperator, SetQuantifier};
-use std::sync::Arc;
 
 /// The name of each output column with its value on both sides.
 fn paired(
@@ -165,42 +162,5 @@ impl QueryBinder<'_> {
             }
         }
         Ok(columns)
-    }
-
-    /// Rows from columns of cells that agree in type.
-    pub fn values_of(&mut self, cells: Vec<Vec<TypedExpr>>) -> Result<RowSet> {
-        let mut rows: Vec<Vec<Expr>> = vec![Vec::new(); cells.first().map_or(1, Vec::len)];
-        let mut columns = Vec::new();
-        for (at, cells) in cells.into_iter().enumerate() {
-            let name = format!("column{}", at + 1);
-            columns.push(ScopeColumn {
-                flavor: cells[0].clone().into_whole().flavor,
-                ..ScopeColumn::new(&name, self.fresh(&name), &cells[0].ty)
-            });
-            rows.iter_mut().zip(cells).for_each(|(row, cell)| row.push(cell.expr));
-        }
-        let plan = if rows.len() == 1 || rows.iter().flatten().any(plans::has_subquery) {
-            let named = |row: Vec<Expr>| {
-                row.into_iter()
-                    .zip(&columns)
-                    .map(|(cell, column)| cell.alias(&column.column.name))
-                    .collect()
-            };
-            plans::union(
-                rows.into_iter()
-                    .map(|row| plans::project(plans::one_row(), named(row)))
-                    .collect::<Result<_>>()?,
-            )?
-        } else {
-            let fields: Vec<Field> = columns
-                .iter()
-                .map(|column| Field::new(&column.column.name, column.ty.clone(), true))
-                .collect();
-            LogicalPlan::Values(Values {
-                schema: Arc::new(DFSchema::try_from(Schema::new(fields)).map_err(from_datafusion)?),
-                values: rows,
-            })
-        };
-        Ok(RowSet { plan, columns, order: RowOrder::default() })
     }
 }
