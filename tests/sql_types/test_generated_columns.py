@@ -57,3 +57,32 @@ def test_copy_draws_each_default_once(postgres, server):
         with side.connection.cursor().copy("COPY t (k) FROM STDIN") as copy:
             copy.write("1\n2\n3\n")
     agree(postgres, server, "TABLE t\nSELECT nextval('s'), nextval('t_id_seq')")
+
+
+@pytest.mark.parametrize(
+    ("of", "value", "generated"),
+    [
+        ("timestamp(0)", "2020-12-31 23:59:59.7", "extract(year FROM v)"),
+        ("whole", "2020-12-31 23:59:59.7", "extract(year FROM v)"),
+        ("time(1)[]", "{10:00:59.99}", "extract(minute FROM v[1])"),
+        ("interval(0)", "59.7 seconds", "extract(minute FROM v)"),
+        ("varchar(2)", "ab   ", "length(v)"),
+        ("pair", "(1,2020-12-31 23:59:59.7)", "extract(year FROM (v).at)"),
+    ],
+)
+def test_its_input_has_the_precision_of_its_column(
+    postgres, server, of, value, generated
+):
+    agree(
+        postgres,
+        server,
+        f"""CREATE DOMAIN whole AS timestamp(0)
+        CREATE TYPE pair AS (n int, at timestamp(0))
+        CREATE TABLE t (k int PRIMARY KEY, v {of}, g int GENERATED ALWAYS AS ({generated}) STORED)
+        INSERT INTO t (k, v) VALUES (1, '{value}'), (2, NULL), (3, NULL)
+        UPDATE t SET v = '{value}' WHERE k = 2""",
+    )
+    for side in (postgres, server):
+        with side.connection.cursor().copy("COPY t (k, v) FROM STDIN") as copy:
+            copy.write(f"4\t{value}\n")
+    agree(postgres, server, "TABLE t")

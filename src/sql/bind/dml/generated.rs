@@ -5,7 +5,7 @@
 //! *late*: it is computed from the finished row, in a second step.
 
 use super::{TableModification, parse_expr};
-use crate::bind::expr::null;
+use crate::bind::expr::{TypedExpr, null};
 use crate::bind::query::plans;
 use crate::bind::{Binder, output};
 use crate::encode::encode_expr;
@@ -41,9 +41,23 @@ impl<'r> RowLayout<'r> {
         let mut all = Vec::new();
         for (at, column) in self.columns.iter().enumerate() {
             let Some(text) = &column.generated else { continue };
-            all.push((at, binder.standalone(&parse_expr(text)?, &self.schema, Some(column))?));
+            let expr = binder.standalone(&parse_expr(text)?, &self.schema, Some(column))?;
+            all.push((at, self.over_stored_values(&binder, expr)?));
         }
         Ok(all)
+    }
+
+    /// The writer applies lengths and precisions only to the finished row.
+    fn over_stored_values(&self, binder: &Binder<'_>, expr: Expr) -> Result<Expr> {
+        let mut stored = BTreeMap::new();
+        for read in expr.column_refs() {
+            let Some(at) = self.schema.maybe_index_of_column(read) else { continue };
+            let column = self.columns[at];
+            let value = TypedExpr::new(Expr::Column(read.clone()), column.ty.data_type.clone());
+            let (value, _) = binder.infer(|binder| binder.as_stored(value.clone(), column))?;
+            stored.insert(at, value.expr);
+        }
+        plans::replace(expr, &|part| stored.get(&self.position(part)?).cloned())
     }
 
     fn position(&self, part: &Expr) -> Option<usize> {

@@ -435,6 +435,30 @@ impl QueryBinder<'_> {
         })
     }
 
+    /// An assigned value as its column will store it: rounded, and without excess blanks. The writer
+    /// refuses what does not fit.
+    pub fn as_stored(&mut self, value: TypedExpr, column: &ColumnDef) -> Result<TypedExpr> {
+        let declared = column.ty.declared.as_deref();
+        if let Some(row) = declared.filter(|row| is_composite(&value.ty) && !row.fields.is_empty())
+        {
+            let fields = field_values(&value)?.into_iter().zip(&row.fields);
+            let stored = fields.map(|((name, field), of)| Ok((name, self.as_stored(field, of)?)));
+            let row = row_of(stored.collect::<Result<_>>()?)?;
+            let whole = TypedExpr::new(when(value.expr.is_not_null(), row.expr, None), row.ty);
+            return self.convert(whole, &column.ty.data_type);
+        }
+        let precision = declared.and_then(|of| of.precision);
+        let has_modifier = precision.is_some()
+            || column.ty.length.is_some()
+            || column.ty.interval_fields().is_some()
+            || column.ty.numeric_modifier().is_some();
+        if !has_modifier {
+            return Ok(value);
+        }
+        let precision = precision.filter(|_| !value.ty.is_nested()).map(u64::from);
+        self.cast_to_column(value, column.clone(), precision)
+    }
+
     /// Applies the qualifier of an interval column, which also gives a bare number its unit.
     pub fn in_interval_fields(
         &mut self,
