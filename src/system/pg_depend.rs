@@ -197,8 +197,9 @@ fn definition_dependencies(
         {
             needs(class_of(relation), oid(relation), on)?;
         }
-        let mut named = BTreeSet::new();
-        for (site, expr) in relation.expressions().into_iter().filter(|_| !is_own) {
+        // A domain of an earlier release lacks some of its dependencies.
+        let mut named = BTreeSet::from_iter(relation.depends_on.iter().copied().filter(|_| is_own));
+        for (site, expr) in relation.expressions() {
             let number = |at: usize| shown(relation).position(|(position, _)| position == at);
             let default = match site {
                 ExprSite::Default(at) if relation.columns[at].identity.is_some() => continue,
@@ -210,7 +211,7 @@ fn definition_dependencies(
                     Some(default) => needs(int(DEFAULT), default, on)?,
                     // An object that reads the table would make a cycle.
                     None if on.id == relation.id || on.depends_on.contains(&relation.id) => {}
-                    None if named.insert(on.id) => needs(int(CLASS), oid(relation), on)?,
+                    None if named.insert(on.id) => needs(class_of(relation), oid(relation), on)?,
                     None => {}
                 }
             }

@@ -8,7 +8,7 @@ use crate::parse::{StatementTree, parse, walk};
 use eddyline_protocol::catalog::DEFAULT_SCHEMA;
 use eddyline_protocol::domain_type::DomainType;
 use eddyline_protocol::stored_expr::{ExprSite, Reference, ReferenceKind};
-use eddyline_protocol::{Catalog, Relation, StoredExpr};
+use eddyline_protocol::{Catalog, Relation, RelationKind, StoredExpr};
 use eddyline_types::identifier::quote_ident;
 use sqlparser::ast::{self, Visitor};
 use sqlparser::tokenizer::Span;
@@ -212,6 +212,17 @@ fn name_of(object: &Relation) -> &str {
     object.function().map_or(&object.name, |function| &function.name)
 }
 
+/// Whether a name of an earlier release means one of several types. In a text without parentheses,
+/// those releases resolved it on each writer's search path.
+fn is_writers_choice(text: &str, mention: &Mention, catalog: &Catalog) -> bool {
+    let is_candidate =
+        |of: &&Arc<Relation>| of.kind() == RelationKind::Type && of.name == mention.name;
+    mention.kind == ReferenceKind::Type
+        && mention.schema.is_none()
+        && !text.contains('(')
+        && catalog.relations.values().filter(is_candidate).count() > 1
+}
+
 /// The names in an expression of a relation in `schema`, with their objects.
 fn resolved<'c>(
     expr: &StoredExpr,
@@ -224,6 +235,7 @@ fn resolved<'c>(
     let path = stored_names::search_path(schema, None);
     let resolve = |mention: Mention| {
         let object = match &expr.references {
+            None if is_writers_choice(expr, &mention, catalog) => None,
             None => mention.resolve(catalog, &path),
             Some(recorded) => {
                 let meant = mention.in_schema(mention.schema.as_deref().unwrap_or(schema));
@@ -405,7 +417,10 @@ pub fn with_references(
     let mut new = old.clone();
     let mut has_gained = false;
     let mut record = |expr: &mut StoredExpr| {
-        if expr.references.is_none() && is_valid(expr) {
+        let is_open = |expr: &StoredExpr| {
+            mentions(expr).iter().any(|mention| is_writers_choice(expr, mention, catalog))
+        };
+        if expr.references.is_none() && is_valid(expr) && !is_open(expr) {
             let names = resolved(expr, &old.schema_name, catalog);
             *expr = pinned(expr, names, &old.schema_name, catalog);
             has_gained |= expr.references.is_some();
