@@ -15,6 +15,7 @@ mod pushdown;
 pub(crate) mod recursion;
 mod runtime_filter;
 mod scan;
+mod sequence_order;
 mod sort_orders;
 mod term_scan;
 mod unnest;

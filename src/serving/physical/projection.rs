@@ -3,18 +3,17 @@
 
 use super::Plan;
 use super::adapter::{AdapterExec, FlatMap, OutputBatches};
+use super::sequence_order;
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::ColumnarValue;
 use datafusion::physical_expr::PhysicalExpr;
-use datafusion::physical_expr::ScalarFunctionExpr;
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_plan::projection::ProjectionExec;
 use eddyline_expr::compiled::into_column;
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::memory::{self, BatchSplitter};
-use eddyline_expr::sequence_calls::READERS;
 use eddyline_expr::walk::WalkTree;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -98,24 +97,13 @@ pub(super) fn batch_of(
     )?)
 }
 
-/// Whether an expression reads the number that a sequence gave last.
-fn reads_sequence(expr: &dyn PhysicalExpr) -> bool {
-    let call = expr.downcast_ref::<ScalarFunctionExpr>();
-    call.is_some_and(|call| READERS.contains(&call.name()))
-        || expr.children().into_iter().any(|child| reads_sequence(child.as_ref()))
-}
-
-fn has_sequence_reader(plan: &Plan) -> bool {
-    let outputs =
-        plan.downcast_ref::<ProjectionExec>().map_or(&[][..], |projection| projection.expr());
-    outputs.iter().any(|output| reads_sequence(output.expr.as_ref()))
-        || plan.children().into_iter().any(has_sequence_reader)
-}
-
 /// Replaces the projections that compute something.
 pub(super) fn split_all(plan: Plan) -> Result<Plan> {
-    let has_reader = has_sequence_reader(&plan);
+    let has_reader = sequence_order::has_reader(&plan);
     let replaced = plan.map_up(|node| {
+        if has_reader && sequence_order::draws_by_batch(&node) {
+            return sequence_order::row_by_row(node).map(Transformed::yes);
+        }
         let computes = |projection: &&ProjectionExec| {
             projection.expr().iter().any(|output| output.expr.downcast_ref::<Column>().is_none())
         };

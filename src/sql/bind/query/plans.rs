@@ -9,9 +9,10 @@ use datafusion::common::{
 };
 use datafusion::logical_expr::{
     Aggregate, EmptyRelation, Expr, Expr as Logical, Filter, Join, LogicalPlan, Projection, Sort,
-    SortExpr, Subquery, Union, Unnest, Window, lit,
+    SortExpr, Subquery, Union, Unnest, Window, ident, lit,
 };
 use eddyline_expr::errors::from_datafusion;
+use eddyline_expr::sequence_calls::{self, WRITERS};
 use eddyline_expr::walk::WalkTree;
 use eddyline_types::Result;
 use std::sync::Arc;
@@ -89,7 +90,22 @@ pub(crate) fn aggregate(
 }
 
 pub(crate) fn window(plan: LogicalPlan, calls: Vec<Expr>) -> Result<LogicalPlan> {
-    Window::try_new(calls, Arc::new(plan)).map(LogicalPlan::Window).map_err(from_datafusion)
+    // A window computes its arguments for many rows at once, so numbers are drawn below it.
+    let mut drawn = Vec::new();
+    let mut lift = |mut part: Expr| {
+        let Expr::WindowFunction(call) = &mut part else { return Ok(Transformed::no(part)) };
+        for argument in
+            call.params.args.iter_mut().filter(|arg| sequence_calls::calls(arg, WRITERS))
+        {
+            let name = output::unique("drawn", plan.schema().fields().len() + drawn.len());
+            drawn.push(std::mem::replace(argument, ident(&name)).alias(name));
+        }
+        Ok(Transformed::yes(part))
+    };
+    let lifted = calls.into_iter().map(|call| call.map_up(&mut lift).map(|call| call.data));
+    let calls = lifted.collect::<Result<_, _>>().map_err(from_datafusion)?;
+    let input = extend(plan, drawn)?;
+    Window::try_new(calls, Arc::new(input)).map(LogicalPlan::Window).map_err(from_datafusion)
 }
 
 /// Appends `function() OVER (PARTITION BY partition ORDER BY order)`.
