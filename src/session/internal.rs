@@ -32,19 +32,27 @@ pub(crate) async fn internal_table(frontend: &Frontend, name: &str) -> Result<Ar
         .with_hint("Send the request again."))
 }
 
-/// An internal session with synchronous commit.
-pub fn internal_session(frontend: &Frontend, database: &str) -> Result<Session> {
-    let options = SessionOptions {
+fn internal_options(user: &str, database: &str) -> SessionOptions {
+    SessionOptions {
         protocol: ClientProtocol::Http,
-        user: ROOT.into(),
+        user: user.into(),
         database: database.into(),
         peer: "the server itself".into(),
         settings: vec![
             ("synchronous_commit".into(), "on".into()),
             ("default_transaction_isolation".into(), "read committed".into()),
         ],
-    };
-    frontend.open(options)
+    }
+}
+
+/// An internal session with synchronous commit.
+pub fn internal_session(frontend: &Frontend, database: &str) -> Result<Session> {
+    frontend.open(internal_options(ROOT, database))
+}
+
+/// The same with only the privileges of an object's owner.
+pub(crate) fn owner_session(frontend: &Frontend, database: &str, owner: &str) -> Result<Session> {
+    Session::admitted(frontend.clone(), internal_options(owner, database), None)
 }
 
 pub(crate) async fn as_root(frontend: &Frontend, sql: &str) -> Result<()> {

@@ -8,7 +8,7 @@
 //! and no further than event time has come in the sink's query.
 
 use crate::frontend::Frontend;
-use crate::internal::internal_session;
+use crate::internal::{internal_session, owner_session};
 use crate::run::{copy, idempotency};
 use crate::session::Session;
 use crate::write::request::CommitRequest;
@@ -27,7 +27,7 @@ use eddyline_protocol::database::split_schema;
 use eddyline_protocol::plan::{SinkMode, change};
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::watermark::{ENDED, UNKNOWN, WatermarkEffect};
-use eddyline_protocol::{JobStatus, Relation, TableDesc};
+use eddyline_protocol::{Catalog, JobStatus, Relation, TableDesc};
 use eddyline_serving::reader::RelationReader;
 use eddyline_serving::write::rows::{from_given, with_row_id};
 use eddyline_serving::{CancelToken, ReadFreshness};
@@ -136,6 +136,15 @@ struct TargetTable {
     may_replace: bool,
 }
 
+/// Whether a default or a generated column of a table does.
+fn calls_user_function(catalog: &Catalog, table: ObjectId) -> bool {
+    let Some(table) = catalog.relations.get(&table) else { return false };
+    let columns = table.columns.iter();
+    let exprs = columns.flat_map(|column| column.default.iter().chain(&column.generated));
+    let mut named = exprs.flat_map(|expr| eddyline_sql::referenced(expr, table, catalog));
+    named.any(|object| object.function().is_some())
+}
+
 impl TableSinkWriter {
     /// The table as it is now, if the sink's owner may still write it.
     fn target(&self) -> Result<TargetTable> {
@@ -163,16 +172,18 @@ impl TableSinkWriter {
         }
         let (database, schema) = split_schema(&table.schema_name);
         let mut session = internal_session(&self.frontend, database)?;
-        session.variables.set("on_duplicate_key", "overwrite")?;
         let names: Vec<String> =
             self.columns.iter().map(|at| table.columns[*at].name.clone()).collect();
         let name = format!("{}.{}", copy::quoted(schema), copy::quoted(&table.name));
         let mut copy = copy::bind_columns(&session, &name, &names)?;
-        if copy.calls_session() {
+        if copy.calls_session() || calls_user_function(&session.catalog(), self.table) {
             // A default must not act as a superuser.
-            session.variables.set("role", owner)?;
+            let zone = session.variables.get("timezone").unwrap_or("UTC").to_owned();
+            session = owner_session(&self.frontend, database, owner)?;
+            session.variables.set("timezone", &zone)?;
             copy = copy::bind_columns(&session, &name, &names)?;
         }
+        session.variables.set("on_duplicate_key", "overwrite")?;
         if let Some((_, sequence)) = copy
             .numbered
             .iter()

@@ -215,7 +215,12 @@ pub(crate) const SPECS: &[VariableSpec] = &[
     ),
     spec("server_version_num", "150000", VariableKind::ReadOnly, "server_version as an integer."),
     reported("session_authorization", "", VariableKind::ReadOnly, "The user."),
-    reported("is_superuser", "on", VariableKind::ReadOnly, "Whether the user is a superuser."),
+    reported(
+        "is_superuser",
+        "on",
+        VariableKind::ReadOnly,
+        "Whether the login user is a superuser.",
+    ),
     spec("sink_decouple", "default", VariableKind::Text, NO_EFFECT),
     reported(
         "standard_conforming_strings",

@@ -51,12 +51,14 @@ impl SessionVariables {
     /// unknown name, 22023 for a bad value.
     pub fn new(
         user: &str,
+        is_superuser: bool,
         defaults: &[(String, String)],
         given: &[(String, String)],
     ) -> Result<Self> {
         let mut values: BTreeMap<String, String> =
             SPECS.iter().map(|s| (s.name.to_owned(), s.default.to_owned())).collect();
         values.insert("session_authorization".into(), user.to_owned());
+        values.insert("is_superuser".into(), if is_superuser { "on" } else { "off" }.into());
         let mut variables = SessionVariables {
             values: Arc::new(values),
             hashed: Arc::default(),
@@ -480,7 +482,7 @@ mod tests {
     use crate::variable_specs::SERVER_VERSION;
 
     fn variables() -> SessionVariables {
-        SessionVariables::new("root", &[], &[]).expect("defaults are valid")
+        SessionVariables::new("root", true, &[], &[]).expect("defaults are valid")
     }
 
     #[test]

@@ -49,6 +49,20 @@ def test_rows_of_several_partitions_read_their_own_numbers(postgres, server):
     )
 
 
+def test_filters_and_aggregates_read_the_number_of_their_row(postgres, server):
+    agree(
+        postgres,
+        server,
+        """CREATE SEQUENCE s
+        CREATE TABLE y AS SELECT generate_series(1, 5) k
+        SELECT count(*) FROM y WHERE nextval('s') = currval('s')
+        SELECT currval('s') FROM y WHERE nextval('s') > k
+        SELECT sum(nextval('s') - currval('s')), array_agg(lastval()) FROM y
+        SELECT nextval('s') - lastval(), count(*) FROM y GROUP BY 1
+        SELECT sum(nextval('s') - lastval()) OVER () FROM y""",
+    )
+
+
 def test_a_values_list_is_computed_row_by_row(postgres, server):
     agree(
         postgres,
@@ -94,11 +108,22 @@ def test_a_sink_calls_them_as_its_owner(server):
     server.run(
         "CREATE ROLE app",
         "GRANT CREATE ON SCHEMA public TO app",
+        "CREATE FUNCTION hidden() RETURNS int LANGUAGE sql AS 'SELECT 7'",
         "SET ROLE app",
         "CREATE SEQUENCE s",
-        "CREATE TABLE t (n int, code text DEFAULT 'A-' || nextval('s'), who text DEFAULT current_user)",
-        "CREATE TABLE source (n int)",
-        "CREATE SINK k INTO t (n) FROM source WITH (type = 'append-only', force_append_only = 'true')",
+        "CREATE TABLE t (n int, code text DEFAULT 'A-' || nextval('s'), who text DEFAULT concat(current_user, session_user, current_setting('is_superuser')))",
+        "CREATE TABLE u (n int, v int DEFAULT hidden())",
+        "CREATE TABLE source (n int) APPEND ONLY",
+        "CREATE SINK to_t INTO t (n) FROM source",
+        "CREATE SINK to_u INTO u (n) FROM source",
+        "RESET ROLE",
+        "REVOKE EXECUTE ON FUNCTION hidden() FROM PUBLIC",
         "INSERT INTO source VALUES (1)",
     )
-    server.expect("TABLE t", [("1", "A-1", "app")])
+    server.expect("TABLE t", [("1", "A-1", "appappoff")])
+    server.expect(
+        "SELECT name FROM eddy_catalog.sinks WHERE last_error LIKE '%permission denied%'",
+        [("to_u",)],
+    )
+    server.run("GRANT EXECUTE ON FUNCTION hidden() TO app")
+    server.expect("TABLE u", [("1", "7")])

@@ -129,7 +129,7 @@ struct FrontendInner {
 impl Frontend {
     /// Creates a frontend. Fails if a session default is invalid.
     pub fn new(parts: FrontendParts) -> Result<Self> {
-        SessionVariables::new("", &parts.limits.session_defaults, &[])?;
+        SessionVariables::new("", true, &parts.limits.session_defaults, &[])?;
         let config = ServingConfig {
             memory_bytes: parts.limits.query_memory_bytes,
             threads: parts.limits.query_threads,
@@ -183,14 +183,18 @@ impl Frontend {
 
     pub(crate) fn initial_variables(&self, options: &SessionOptions) -> Result<SessionVariables> {
         const MAX_USERS: usize = 64;
-        let build = || {
-            SessionVariables::new(&options.user, &self.limits().session_defaults, &options.settings)
-        };
+        let is_superuser = self.catalog().is_superuser(&options.user);
+        let defaults = &self.limits().session_defaults;
+        let build =
+            || SessionVariables::new(&options.user, is_superuser, defaults, &options.settings);
         if !options.settings.is_empty() {
             return build();
         }
         let mut by_user = self.inner.default_variables.lock();
-        if !by_user.contains_key(&options.user) {
+        if by_user
+            .get(&options.user)
+            .is_none_or(|known| known.is_on("is_superuser") != is_superuser)
+        {
             if by_user.len() == MAX_USERS {
                 by_user.pop_first();
             }

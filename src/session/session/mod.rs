@@ -112,9 +112,18 @@ impl Session {
             DATABASE.clone_into(&mut options.database);
         }
         frontend.check_login(&options.user, &options.database)?;
-        let variables = frontend.initial_variables(&options)?;
         let of_user =
             frontend.catalog().roles.get(&options.user).and_then(|role| role.max_sessions);
+        Session::admitted(frontend, options, of_user)
+    }
+
+    /// A session of a role that need not be able to log in. `of_user` limits that role's sessions.
+    pub(crate) fn admitted(
+        frontend: Frontend,
+        options: SessionOptions,
+        of_user: Option<u32>,
+    ) -> Result<Self> {
+        let variables = frontend.initial_variables(&options)?;
         let entry = frontend.registry().open(options, frontend.limits().max_sessions, of_user)?;
         entry.set_application(&variables);
         // Each HTTP request is a session, so only its failed logins are audited.
