@@ -5,6 +5,7 @@ use crate::statements::bind_checked;
 use crate::stream::table::table_graph;
 use arrow::datatypes::{DataType, Field, Schema};
 use datafusion::common::DFSchema;
+use eddyline_protocol::StoredExpr;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::{
     Catalog, ColumnDef, Expr, FragmentGraph, FragmentHead, JobStatus, OperatorKind, Relation,
@@ -87,8 +88,8 @@ pub fn with_references(old: &Relation, catalog: &Catalog) -> Option<Relation> {
     let schema = DFSchema::try_from(table.map_or(old, AsRef::as_ref).schema()).ok()?;
     // A function that was dropped may come back, and must then be found. Sequence functions need a
     // session.
-    let is_valid = |text: &str| {
-        let qualified = references::qualified(&text.into(), &old.schema_name, catalog, &[]);
+    let is_valid = |stored: &StoredExpr| {
+        let qualified = references::qualified(stored, &old.schema_name, catalog, &[]);
         let Ok(expr) = parse_stored_expr(&qualified) else { return false };
         let is_missing = |error: Error| {
             [SqlState::UNDEFINED_FUNCTION, SqlState::UNDEFINED_OBJECT].contains(&error.sqlstate())

@@ -38,7 +38,7 @@ pub enum ReferenceKind {
     Relation,
     /// A call with this many arguments.
     Function(usize),
-    /// A cast.
+    /// A cast, or a `regtype` constant.
     Type,
 }
 

@@ -242,6 +242,15 @@ async fn stored_expressions_keep_the_objects_that_they_name() {
 }
 
 #[tokio::test]
+async fn a_type_without_its_schema_stays_the_one_that_was_meant() {
+    let dir = copy_of("type-names/027af10");
+    let server = TestServer::start(dir.path());
+    let recorded = "SELECT 1 FROM pg_depend WHERE refobjid = 'lib.level'::regtype";
+    until(&server.connect().await, recorded, |rows| rows.len() == 2).await;
+    check(&server, "type-names", "027af10").await;
+}
+
+#[tokio::test]
 async fn functions_their_results_and_half_vectors_are_stored() {
     for release in ["codec-25", "codec-26"] {
         let dir = copy_of(&format!("functions/{release}"));

@@ -152,7 +152,7 @@ def test_a_typed_literal_follows_its_type(postgres, server):
         postgres,
         server,
         """CREATE TYPE e AS ENUM ('a')
-        CREATE TABLE t (n int, d text DEFAULT e 'a')
+        CREATE TABLE t (n int, d text DEFAULT e 'a', r text DEFAULT 'e'::regtype::text)
         ALTER TYPE e RENAME TO f
         INSERT INTO t (n) VALUES (1) RETURNING *
         SELECT public.f 'a', pg_catalog.int4 '1'""",

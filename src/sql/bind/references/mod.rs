@@ -1,14 +1,17 @@
 //! What stored expressions refer to. The binder records it, and DROP, RENAME, dumps and `pg_depend`
 //! read it. An expression without a record is resolved when it is needed.
 
+mod earlier;
+
+pub use earlier::with_references;
+
 use super::names::{folded, idents};
 use super::stored_names::{self, edited};
 use super::{Binder, user_functions};
 use crate::parse::{StatementTree, parse, walk};
 use eddyline_protocol::catalog::DEFAULT_SCHEMA;
-use eddyline_protocol::domain_type::DomainType;
 use eddyline_protocol::stored_expr::{ExprSite, Reference, ReferenceKind};
-use eddyline_protocol::{Catalog, Relation, RelationKind, StoredExpr};
+use eddyline_protocol::{Catalog, Relation, StoredExpr};
 use eddyline_types::identifier::quote_ident;
 use sqlparser::ast::{self, Visitor};
 use sqlparser::tokenizer::Span;
@@ -23,12 +26,21 @@ struct Mention {
     kind: ReferenceKind,
     schema: Option<String>,
     name: String,
+    /// It is a string constant.
+    is_constant: bool,
     /// With the schema, and with the quotes of a constant.
     bytes: Range<usize>,
 }
 
 #[derive(Default)]
-struct MentionFinder(Vec<(ReferenceKind, Vec<String>, Span)>);
+struct MentionFinder(Vec<FoundName>);
+
+struct FoundName {
+    kind: ReferenceKind,
+    parts: Vec<String>,
+    is_constant: bool,
+    span: Span,
+}
 
 /// The built-in function that a call names, if it has no other schema.
 fn builtin_name(call: &ast::Function) -> Option<String> {
@@ -94,14 +106,16 @@ impl MentionFinder {
     fn name(&mut self, kind: ReferenceKind, name: &ast::ObjectName) {
         let parts = idents(name);
         let span = Span::union_iter(parts.iter().map(|part| part.span));
-        self.0.push((kind, parts.iter().map(folded).collect(), span));
+        let parts = parts.iter().map(folded).collect();
+        self.0.push(FoundName { kind, parts, is_constant: false, span });
     }
 
-    fn relation(&mut self, constant: Option<(String, Span)>) {
+    fn constant(&mut self, kind: ReferenceKind, constant: Option<(String, Span)>) {
         let Some((text, span)) = constant else { return };
         // A number is an OID.
-        if text.parse::<u32>().is_err() && self.0.iter().all(|(_, _, known)| *known != span) {
-            self.0.push((ReferenceKind::Relation, Catalog::name_parts(&text), span));
+        if text.parse::<u32>().is_err() && self.0.iter().all(|known| known.span != span) {
+            let parts = Catalog::name_parts(&text);
+            self.0.push(FoundName { kind, parts, is_constant: true, span });
         }
     }
 
@@ -122,18 +136,23 @@ impl Visitor for MentionFinder {
     type Break = ();
 
     fn pre_visit_expr(&mut self, expr: &ast::Expr) -> ControlFlow<()> {
-        self.relation(sequence_argument(expr, SEQUENCE_FUNCTIONS));
+        self.constant(ReferenceKind::Relation, sequence_argument(expr, SEQUENCE_FUNCTIONS));
         match expr {
             ast::Expr::Function(call) => {
                 self.name(ReferenceKind::Function(arguments(call).len()), &call.name);
             }
             ast::Expr::Cast { expr, data_type: ast::DataType::Regclass, .. } => {
-                self.relation(constant(expr));
+                self.constant(ReferenceKind::Relation, constant(expr));
             }
             ast::Expr::TypedString(ast::TypedString {
                 data_type: ast::DataType::Regclass, ..
             }) => {
-                self.relation(constant(expr));
+                self.constant(ReferenceKind::Relation, constant(expr));
+            }
+            ast::Expr::Cast { expr, data_type: ast::DataType::Custom(name, _), .. }
+                if idents(name).last().is_some_and(|name| folded(name) == "regtype") =>
+            {
+                self.constant(ReferenceKind::Type, constant(expr));
             }
             ast::Expr::Cast { data_type, .. }
             | ast::Expr::TypedString(ast::TypedString { data_type, .. }) => {
@@ -154,12 +173,18 @@ fn mentions(text: &str) -> Vec<Mention> {
     if let StatementTree::Sql(tree) = &parsed.tree {
         let _ = walk(tree, &mut finder);
     }
-    let mention = |(kind, mut parts, span): (ReferenceKind, Vec<String>, Span)| {
+    let mention = |FoundName { kind, mut parts, is_constant, span }| {
         // The parser's rewrites add calls that are not in the text.
         let start = Some(span.start).filter(|start| start.line > 0)?;
         let byte = |at| parsed.positions.byte_of(at).checked_sub(SELECT.len());
         let name = parts.pop()?;
-        Some(Mention { kind, schema: parts.pop(), name, bytes: byte(start)?..byte(span.end)? })
+        Some(Mention {
+            kind,
+            schema: parts.pop(),
+            name,
+            is_constant,
+            bytes: byte(start)?..byte(span.end)?,
+        })
     };
     finder.0.into_iter().filter_map(mention).collect()
 }
@@ -201,26 +226,12 @@ impl Mention {
             Some(schema) => format!("{}.{}", quote_ident(schema), quote_ident(name)),
             None => quote_ident(name).into_owned(),
         };
-        match self.kind {
-            ReferenceKind::Relation => format!("'{}'", name.replace('\'', "''")),
-            ReferenceKind::Function(_) | ReferenceKind::Type => name,
-        }
+        if self.is_constant { format!("'{}'", name.replace('\'', "''")) } else { name }
     }
 }
 
 fn name_of(object: &Relation) -> &str {
     object.function().map_or(&object.name, |function| &function.name)
-}
-
-/// Whether a name of an earlier release means one of several types. In a text without parentheses,
-/// those releases resolved it on each writer's search path.
-fn is_writers_choice(text: &str, mention: &Mention, catalog: &Catalog) -> bool {
-    let is_candidate =
-        |of: &&Arc<Relation>| of.kind() == RelationKind::Type && of.name == mention.name;
-    mention.kind == ReferenceKind::Type
-        && mention.schema.is_none()
-        && !text.contains('(')
-        && catalog.relations.values().filter(is_candidate).count() > 1
 }
 
 /// The names in an expression of a relation in `schema`, with their objects.
@@ -235,7 +246,7 @@ fn resolved<'c>(
     let path = stored_names::search_path(schema, None);
     let resolve = |mention: Mention| {
         let object = match &expr.references {
-            None if is_writers_choice(expr, &mention, catalog) => None,
+            None if earlier::is_writers_choice(expr, &mention, catalog) => None,
             None => mention.resolve(catalog, &path),
             Some(recorded) => {
                 let meant = mention.in_schema(mention.schema.as_deref().unwrap_or(schema));
@@ -405,30 +416,4 @@ impl Binder<'_> {
             }
         }
     }
-}
-
-/// A relation with the references that an earlier release did not record; `None` if it lacks none
-/// that can be found. `is_valid` tells whether all functions and types of an expression exist.
-pub fn with_references(
-    old: &Relation,
-    catalog: &Catalog,
-    is_valid: impl Fn(&str) -> bool,
-) -> Option<Relation> {
-    let mut new = old.clone();
-    let mut has_gained = false;
-    let mut record = |expr: &mut StoredExpr| {
-        let is_open = |expr: &StoredExpr| {
-            mentions(expr).iter().any(|mention| is_writers_choice(expr, mention, catalog))
-        };
-        if expr.references.is_none() && is_valid(expr) && !is_open(expr) {
-            let names = resolved(expr, &old.schema_name, catalog);
-            *expr = pinned(expr, names, &old.schema_name, catalog);
-            has_gained |= expr.references.is_some();
-        }
-    };
-    new.expressions_mut().into_iter().for_each(&mut record);
-    if old.as_domain().is_some() {
-        new.columns[0].ty.domain.iter_mut().flat_map(DomainType::expressions_mut).for_each(record);
-    }
-    has_gained.then_some(new)
 }

@@ -1,0 +1,11 @@
+CREATE SCHEMA lib;
+CREATE SCHEMA app;
+CREATE TYPE lib.level AS ENUM ('lo', 'hi');
+CREATE TYPE app.level AS ENUM ('hi', 'lo', 'top');
+CREATE DOMAIN lib.single AS numeric(4, 1);
+CREATE DOMAIN lib.twice AS numeric(4, 1);
+CREATE DOMAIN app.twice AS numeric(4, 3);
+SET search_path = lib;
+CREATE TABLE app.checked (s text CHECK (s::level > 'lo'));
+CREATE TABLE app.filled (k numeric, g numeric AS k::single, l level DEFAULT 'lo'::level, w numeric DEFAULT 1.2345::twice);
+INSERT INTO app.filled (k) VALUES (1.26);
