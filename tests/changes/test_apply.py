@@ -138,6 +138,21 @@ def test_the_examples_are_dumped_and_applied(server, broker, tmp_path, folder):
 
 
 @pytest.mark.cluster_sample
+def test_a_dump_keeps_the_modifiers_inside_nested_types(server):
+    server.run(
+        "CREATE TABLE t (s STRUCT<a varchar(2), at timestamp(0)[]>, m MAP(text, varchar(3)))"
+    )
+    dump = ";".join(text for (text,) in server.rows("SHOW DEFINITIONS"))
+    assert dump.replace("\n", "").isprintable()
+    server.run("DROP TABLE t")
+    assert apply(server, {"a.sql": dump}) == ["create t"]
+    assert apply(server, {"a.sql": dump}) == []
+    assert "MAP(text, character varying(3))" in dump
+    assert server.refusal("INSERT INTO t (s) VALUES (ROW('abc', NULL))")[0] == "22001"
+    server.run("INSERT INTO t (s) VALUES (ROW('a', '{2020-01-01 00:00:01.6}'))")
+    assert server.rows("SELECT (s).at[1] FROM t") == [("2020-01-01 00:00:02",)]
+
+
 def test_only_the_difference_is_made(server):
     assert len(apply(server, PIPELINE)) == 5
     server.run(

@@ -1,6 +1,7 @@
 //! CREATE TABLE AS: a table with the columns of a query, then its rows.
 
 use super::create;
+use super::type_names;
 use eddyline_protocol::{ColumnDef, RelationBody};
 use eddyline_sql::bind::Binder;
 use eddyline_sql::bind::names::quoted;
@@ -40,14 +41,12 @@ pub(crate) fn bind(binder: &Binder<'_>, tree: &CreateTree) -> Result<BoundStatem
             ));
         }
         // Normalize the type to that of a column declared with the same type name.
-        let declared =
-            binder.declared_type(&column.name, &super::like::type_of(binder, column)?)?;
+        let declared = binder.declared_type(&column.name, &type_names::type_of(binder, column)?)?;
         relation.columns.push(ColumnDef { nullable: true, ..declared });
     }
-    let items = relation
-        .columns
-        .iter()
-        .map(|c| Ok(format!("{} {}", quoted(&c.name), super::like::type_of(binder, c)?)));
+    let items = relation.columns.iter().map(|c| {
+        Ok(format!("{} {}", quoted(&c.name), type_names::printed(binder.context.catalog, &c.ty)?))
+    });
     relation.definition =
         format!("CREATE TABLE {} ({})", tree.name, items.collect::<Result<Vec<_>>>()?.join(", "));
     let parameters = planned.parameters.clone();

@@ -1,12 +1,11 @@
 //! `CREATE TABLE .. (LIKE other)`: the columns of the other table are declared in its place.
 
+use super::type_names::type_of;
 use super::{create, index};
-use arrow::datatypes::DataType;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{ColumnDef, Relation, RelationKind, StoredExpr};
 use eddyline_sql::bind::dml::parse_expr;
-use eddyline_sql::bind::types::parse_type;
 use eddyline_sql::bind::{Binder, references};
 use eddyline_sql::parse::{
     ColumnTree, ConstraintKind, ConstraintTree, CreateTree, IndexTree, LikeTree, LocatedName,
@@ -14,44 +13,6 @@ use eddyline_sql::parse::{
 };
 use eddyline_sql::statement::{BoundStatement, DdlStatement, DdlStep, NEW_RELATION};
 use eddyline_types::{Error, Result, SqlState};
-use sqlparser::ast;
-
-/// The type that declares a column.
-pub(super) fn type_of(binder: &Binder<'_>, column: &ColumnDef) -> Result<ast::DataType> {
-    let mut element = &column.ty.data_type;
-    while let DataType::List(inner) = element {
-        element = inner.data_type();
-    }
-    let (whole, own) = (
-        binder.type_text(&column.ty.data_type, column.ty.declared.as_deref()),
-        binder.type_text(element, column.ty.declared.as_deref()),
-    );
-    let modified = match (
-        column.ty.length,
-        column.ty.declared.as_ref().and_then(|declared| declared.modifier()),
-    ) {
-        _ if column.ty.scalar_type.as_ref() == Some(column.ty.sql_type().element()) => {
-            column.ty.sql_type().element().to_string()
-        }
-        (Some(length), _) if *element == DataType::Utf8 => {
-            format!("{}({})", length.type_name(), length.chars)
-        }
-        (_, Some(precision)) => format!("{own}({precision})"),
-        _ => own.clone(),
-    };
-    let text = match column
-        .ty
-        .domain
-        .as_ref()
-        .and_then(|domain| binder.context.catalog.relations.get(&domain.of.id))
-    {
-        Some(domain) => {
-            domain.qualified_name() + if column.ty.own_domain().is_some() { "" } else { "[]" }
-        }
-        None => whole.replacen(&own, &modified, 1),
-    };
-    parse_type(&text)
-}
 
 pub(crate) fn bind(binder: &Binder<'_>, declared: &CreateTree) -> Result<BoundStatement> {
     let (mut tree, mut indexes, mut comments) =

@@ -29,4 +29,5 @@ mod subscriptions;
 pub(super) mod temporary;
 mod time;
 pub(super) mod truncate;
+mod type_names;
 pub(super) mod user_types;

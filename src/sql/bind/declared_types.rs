@@ -1,6 +1,6 @@
 //! Declared types: built-in types with their modifiers, user-defined types, STRUCT and MAP.
 
-use super::names::{path, quoted};
+use super::names::path;
 use super::query::refuse;
 use super::{Binder, parse_stored_expr, types};
 use crate::parse::nested_types::SEPARATOR;
@@ -8,7 +8,7 @@ use arrow::datatypes::{DataType, Field};
 use eddyline_protocol::ColumnType;
 use eddyline_protocol::declared_type::DeclaredType;
 use eddyline_protocol::{ColumnDef, RelationKind, TextLength};
-use eddyline_types::{Error, Result, SqlState, SqlType, map, sql_types, vector};
+use eddyline_types::{Error, Result, SqlState, SqlType, map, vector};
 use sqlparser::ast::{self, ArrayElemTypeDef, DataType as Sql};
 use std::sync::Arc;
 
@@ -200,28 +200,5 @@ impl Binder<'_> {
             None => Arc::make_mut(ty.declared.get_or_insert_default()).id = Some(relation.id),
         }
         Ok(Some(ty))
-    }
-
-    /// The SQL from which [`Binder::declared_type`] gives a type back, without text lengths.
-    pub fn type_text(&self, data_type: &DataType, declared: Option<&DeclaredType>) -> String {
-        let named = declared.and_then(|declared| self.context.catalog.relations.get(&declared.id?));
-        match (data_type, map::parts(data_type), named) {
-            (_, Some([key, value]), _) => {
-                format!("MAP({}, {})", self.type_text(key, None), self.type_text(value, None))
-            }
-            (DataType::List(element), ..) => self.type_text(element.data_type(), declared) + "[]",
-            (_, _, Some(named)) => {
-                format!("{}.{}", quoted(&named.schema_name), quoted(&named.name))
-            }
-            (DataType::Struct(fields), ..) if sql_types::is_composite(data_type) => {
-                let inner = |at: usize| declared?.fields.get(at)?.ty.declared.as_deref();
-                let fields = fields.iter().enumerate().map(|(at, f)| {
-                    format!("{} {}", quoted(f.name()), self.type_text(f.data_type(), inner(at)))
-                });
-                format!("STRUCT<{}>", fields.collect::<Vec<_>>().join(", "))
-            }
-            (DataType::Decimal256(..), ..) => "numeric".into(),
-            _ => sql_types::short_name(data_type),
-        }
     }
 }

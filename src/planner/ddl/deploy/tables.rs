@@ -1,19 +1,16 @@
 //! The columns and constraints in the definition of a table or source.
 
 use super::{DefinitionReader, ObjectDefinition, literal};
-use crate::ddl::{alter, like, sequences};
+use crate::ddl::type_names;
+use crate::ddl::{alter, sequences};
 use arrow::datatypes::DataType;
-use eddyline_protocol::catalog::{DEFAULT_SCHEMA, IdentityGeneration};
+use eddyline_protocol::catalog::IdentityGeneration;
 use eddyline_protocol::constraint::OnDuplicate;
-use eddyline_protocol::role::ROOT;
 use eddyline_protocol::{ColumnDef, Relation, RelationKind};
-use eddyline_sql::bind::Binder;
 use eddyline_sql::bind::dml::parse_expr;
-use eddyline_sql::parse::{CreateTree, parse};
-use eddyline_sql::statement::{BindContext, NoSystemTables};
+use eddyline_sql::parse::CreateTree;
 use eddyline_types::Result;
 use eddyline_types::identifier::quote_ident;
-use std::collections::BTreeMap;
 use std::fmt;
 
 /// A column as SQL.
@@ -44,17 +41,7 @@ impl fmt::Display for ColumnClause {
 
 impl DefinitionReader<'_> {
     pub(super) fn type_name(&self, column: &ColumnDef) -> Result<String> {
-        let context = BindContext {
-            catalog: self.catalog,
-            search_path: &[DEFAULT_SCHEMA.to_owned()],
-            temporary: "",
-            user: ROOT,
-            database: self.database,
-            settings: &BTreeMap::new(),
-            system: &NoSystemTables,
-        };
-        Ok(like::type_of(&Binder::new(&parse("SELECT 1")?[0], &context, &[], true), column)?
-            .to_string())
+        type_names::printed(self.catalog, &column.ty)
     }
 
     fn column(&self, table: &Relation, column: &ColumnDef) -> Result<ColumnClause> {
