@@ -92,7 +92,7 @@ pub struct SourceBatch {
     pub errors: Vec<ErrorRecord>,
     /// Splits whose offset changed, with the offset after this batch.
     pub offsets: Offsets,
-    /// Each row's [`eddyline_protocol::connector::action`]. `None` means that all are inserts.
+    /// Each row's `RowAction`. `None` means that all are inserts.
     pub weights: Option<Vec<i64>>,
     /// The known end offsets of the splits.
     pub ends: Offsets,

@@ -2,7 +2,7 @@
 //!
 //! A protocol calls [`Session::parse`], then for each statement [`Session::prepare`] and
 //! [`Session::execute`], or [`Session::run`] for text without parameters. Calls take `&mut self`: a
-//! session runs one statement at a time. The rows of an [`StatementOutcome`] do not borrow the
+//! session runs one statement at a time. The rows of a `StatementOutcome` do not borrow the
 //! session, so a portal may keep them while others run; dropping them ends the query.
 
 pub(crate) mod caches;

@@ -68,7 +68,7 @@ pub enum DdlStep {
     Lock(ObjectId),
     /// Creates a relation and its job.
     Create(Box<CreateRelation>),
-    /// An index, planned by [`crate::plan_index`] for its table as it is by then. A unique one is
+    /// An index, planned by `plan_index` for its table as it is by then. A unique one is
     /// validated.
     CreateIndex(Box<Relation>),
     /// A catalog-only change.

@@ -335,7 +335,7 @@ pub(crate) async fn remove_needed(inner: &StoreInner, files: &mut BTreeSet<Strin
     Ok(())
 }
 
-/// A backup's key and entry in the [`BackupFileCache`].
+/// A backup's key and entry in the `BackupFileCache`.
 async fn files_of(inner: &StoreInner, info: &BackupInfo) -> Result<(String, Arc<[u64]>)> {
     let mut key = info.object();
     // Users may use a name again; the checksum tells the contents apart.

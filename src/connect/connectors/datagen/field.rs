@@ -33,7 +33,7 @@ pub(crate) struct FieldGenerator {
     /// The type of the generated values, before the cast to `column_type`.
     data_type: DataType,
     column_type: DataType,
-    /// See [`ColumnDef::numeric_modifier`].
+    /// See `ColumnType::numeric_modifier`.
     modifier: Option<(u16, i16)>,
     seed: u64,
     kind: GeneratorKind,
