@@ -4,7 +4,7 @@ use super::*;
 
 /// An idle domain of the tables 1 and 2, view 3 of both, and view 4 of table 2.
 fn shared_graph() -> CoordinatorFixture {
-    let mut changes = vec![MetaChange::EnableCodec(eddyline_protocol::codec::VERSION)];
+    let mut changes = Vec::from_iter(crate::upgrade::finish(&MetaState::default()));
     for (job, reads) in (1..).zip([&[][..], &[], &[ObjectId(1), ObjectId(2)], &[ObjectId(2)]]) {
         changes.push(MetaChange::CreateRelation(Box::new(NewRelation::new(
             relation(&format!("r{job}"), reads),
