@@ -44,6 +44,7 @@ struct BuildPlan {
     upstream: BTreeMap<TableId, Arc<TableDesc>>,
     /// Rows that a backfill reads at a time.
     backfill_rows: usize,
+    first_row_id: u64,
 }
 
 impl BuildPlan {
@@ -72,9 +73,10 @@ impl ShardRegistry {
     /// Creates those shards of jobs that are placed here; returns when all have loaded their state.
     /// An error leaves none of them behind.
     pub async fn build(self: &Arc<Self>, build: BuildRequest) -> Result<()> {
-        let BuildRequest { domain, attempt, jobs, places, version } = build;
+        let BuildRequest { domain, attempt, jobs, places, version, first_row_id } = build;
+        self.entries().reserved_row_ids = first_row_id;
         let ids: Vec<JobId> = jobs.iter().map(|j| j.job.id).collect();
-        let plan = self.plan(attempt, jobs, places)?;
+        let plan = BuildPlan { first_row_id, ..self.plan(attempt, jobs, places)? };
         self.register(&plan, domain, attempt)?;
         // With an older store version, the state in newer files would appear to be missing.
         self.store().wait_for(version).await;
@@ -258,6 +260,7 @@ impl ShardRegistry {
             edges,
             upstream: tables,
             backfill_rows: self.config().backfill_rows,
+            first_row_id: 0,
         })
     }
 

@@ -11,7 +11,7 @@ use eddyline_env::{clock, simulation, spawn};
 use eddyline_protocol::VersionDelta;
 use eddyline_store::compaction::{CompactionExecutor, PlannedCompaction};
 use eddyline_store::{DeletionAuthority, MAX_DELETES_PER_PASS, Store};
-use eddyline_types::{Epoch, ErrorKind, Result};
+use eddyline_types::{ErrorKind, Result};
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::ops::ControlFlow;
@@ -24,6 +24,9 @@ use tokio_util::sync::CancellationToken;
 pub trait CompactorLease: DeletionAuthority + 'static {
     /// Where subcompactions run.
     fn executor(&self) -> &dyn CompactionExecutor;
+
+    /// A compaction or flush has failed, perhaps because this node has lost the object store.
+    fn note_failure(&self) {}
 
     /// The number of the lease, if this node holds it.
     fn held(&self) -> Option<u64>;
@@ -180,7 +183,10 @@ async fn run_task(
     let committed = match planned.run(lease.executor()).await {
         Ok(delta) => lease.commit(number, delta).await,
         Err(error) if error.kind() == ErrorKind::Cancelled => return ControlFlow::Break(()),
-        Err(error) => Err(error),
+        Err(error) => {
+            lease.note_failure();
+            Err(error)
+        }
     };
     if committed
         .inspect_err(|error| tracing::warn!(%error, "a compaction failed; will retry"))
@@ -209,6 +215,7 @@ async fn flush_memtable(store: Store, lease: Arc<dyn CompactorLease>) {
                     Ok(None | Some(true)) => break,
                     Ok(Some(false)) => {}
                     Err(error) => {
+                        lease.note_failure();
                         metrics::counter!("eddyline_upload_retries_total").increment(1);
                         tracing::warn!(%error, "could not flush the memtable; retrying");
                     }
@@ -253,6 +260,7 @@ impl StreamWorker {
             None => Box::new(move |tick| actor.tick(&tick)),
         };
         let forgetting = self.shard_registry().store().clone();
+        let catalog = self.shard_registry().config().catalog.clone();
         let stopped = stop.clone();
         spawn::task("compaction-ticks", async move {
             let mut last_garbage = clock::now();
@@ -266,9 +274,9 @@ impl StreamWorker {
                     last_garbage = clock::now();
                 }
                 if let Some(retention) = config.retention {
-                    forgetting.forget_before(Epoch::from_millis(
-                        clock::unix_millis().saturating_sub(retention.as_millis() as u64),
-                    ));
+                    let oldest_ms =
+                        clock::trusted_millis().saturating_sub(retention.as_millis() as u64);
+                    forgetting.forget_before(catalog.borrow().epoch_at(oldest_ms));
                 }
                 deliver(CompactionTick { collect_garbage });
             }

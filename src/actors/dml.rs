@@ -127,7 +127,7 @@ impl PendingWrite {
 /// A period in which only this node has taken a table's writes. Row locks are valid within one.
 pub struct WriteTenure {
     pub first_generation: u64,
-    pub last_generation: u64,
+
     /// The last barrier before the table's latest stop.
     pub last_barrier: Epoch,
 }
@@ -140,9 +140,7 @@ impl RegistryEntries {
             self.tenures
                 .retain(|job, _| catalog.jobs.contains_key(job) || self.jobs.contains_key(job));
         }
-        let continues = |old: &&WriteTenure| {
-            build.generation <= old.last_generation + 1 || build.state_epoch <= old.last_barrier
-        };
+        let continues = |old: &&WriteTenure| build.state_epoch <= old.last_barrier;
         let first_generation = self
             .tenures
             .get(&build.job.id)
@@ -150,17 +148,18 @@ impl RegistryEntries {
             .map_or(build.generation, |old| old.first_generation);
         self.tenures.insert(
             build.job.id,
-            WriteTenure {
-                first_generation,
-                last_generation: build.generation,
-                last_barrier: build.state_epoch,
-            },
+            WriteTenure { first_generation, last_barrier: build.state_epoch },
         );
     }
 
     /// Releases the writes whose tables all pass a barrier. Returns those that it reaches only in
-    /// part, or before their shards have started.
-    pub(crate) fn release_writes(&mut self, jobs: &[JobId], barrier: Epoch) -> Vec<PendingWrite> {
+    /// part, or before their shards have started. `require` gets their advisory locks.
+    pub(crate) fn release_writes(
+        &mut self,
+        jobs: &[JobId],
+        barrier: Epoch,
+        require: impl Fn(JobId, Vec<u64>),
+    ) -> Vec<PendingWrite> {
         let passes = |job: JobId| jobs.binary_search(&job).is_ok();
         let has_started =
             |job: JobId| self.jobs.get(&job).is_some_and(|entry| entry.last_barrier > Epoch::ZERO);
@@ -169,9 +168,12 @@ impl RegistryEntries {
             if !write.jobs().all(|job| passes(job) && has_started(job)) {
                 deferred.push(write);
             } else if write.0.iter().all(|(.., statement)| !statement.reply.is_closed()) {
-                write.0.into_iter().for_each(|(_, queue, statement)| {
-                    queue.released.lock().push_back((barrier, statement))
-                });
+                for (job, queue, mut statement) in write.0 {
+                    if !statement.changes.advisory_locks.is_empty() {
+                        require(job, std::mem::take(&mut statement.changes.advisory_locks));
+                    }
+                    queue.released.lock().push_back((barrier, statement));
+                }
             }
         }
         deferred

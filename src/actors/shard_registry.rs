@@ -38,6 +38,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
+/// Row IDs that one reservation covers.
+const ROW_ID_BLOCK: u64 = 1 << 30;
+
 /// A shard has passed a barrier.
 pub struct BarrierAck {
     /// The barrier's domain.
@@ -151,6 +154,8 @@ pub struct RegistryEntries {
     /// Transactions that wait for a barrier.
     pub writes: Vec<PendingWrite>,
     pub tenures: BTreeMap<JobId, crate::dml::WriteTenure>,
+    /// Meta knows that the row IDs below this one are taken; 0: it takes no reservations.
+    pub reserved_row_ids: u64,
 }
 
 impl RegistryEntries {
@@ -240,6 +245,8 @@ pub struct ShardRegistry {
     pub(crate) backfill_budget: Arc<BackfillBudget>,
     /// Changes whenever jobs were built: DML for a job that is being rebuilt waits for it.
     pub(crate) built: watch::Sender<u64>,
+    /// Above every row ID that this node has given out.
+    pub(crate) next_row_id: Arc<AtomicU64>,
 }
 
 impl ShardRegistry {
@@ -263,6 +270,7 @@ impl ShardRegistry {
             memory,
             backfill_budget,
             built: watch::channel(0).0,
+            next_row_id: Arc::default(),
         })
     }
 
@@ -385,7 +393,14 @@ impl ShardRegistry {
             }
             return;
         }
-        let deferred = registry.release_writes(&jobs, barrier.epoch);
+        let deferred = registry.release_writes(&jobs, barrier.epoch, |job, advisory_locks| {
+            self.report(ExecutorEvent::Conditions {
+                attempt,
+                job,
+                epoch: barrier.epoch,
+                advisory_locks,
+            })
+        });
         let mut left = BTreeSet::new();
         for job in jobs.iter() {
             if let Some(entry) = registry.jobs.get_mut(job) {
@@ -513,6 +528,7 @@ impl ShardRegistry {
 
     fn collected(self: &Arc<Self>, registry: &mut RegistryEntries, done: Vec<CollectedBarrier>) {
         for CollectedBarrier { injected, jobs, rows } in done {
+            self.reserve_row_ids(registry);
             let (barrier, attempt) = (&injected.barrier, injected.attempt);
             let seconds = (clock::monotonic_nanos() - injected.injected_nanos) as f64 / 1e9;
             metrics::histogram!("eddyline_barrier_latency_seconds").record(seconds);
@@ -567,6 +583,14 @@ impl ShardRegistry {
                     is_spill: !barrier.is_checkpoint(),
                 });
             }
+        }
+    }
+
+    fn reserve_row_ids(&self, registry: &mut RegistryEntries) {
+        let next = self.next_row_id.load(Ordering::Relaxed);
+        if (1..next).contains(&registry.reserved_row_ids) {
+            registry.reserved_row_ids = next.saturating_add(ROW_ID_BLOCK);
+            self.report(ExecutorEvent::RowIds { below: registry.reserved_row_ids });
         }
     }
 

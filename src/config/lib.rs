@@ -116,6 +116,10 @@ pub struct Flags {
     #[arg(long, value_name = "TIME")]
     #[serde(skip_serializing_if = "Option::is_none")]
     backup_retention: Option<String>,
+    /// A second object store that gets a copy of the backups with their files [default: none]
+    #[arg(long, value_name = "URL")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    backup_url: Option<String>,
     /// History kept for FOR SYSTEM_TIME AS OF, e.g. 1h; 0s disables time travel [default: 0s]
     #[arg(long, value_name = "TIME")]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -145,6 +149,20 @@ pub struct Flags {
     #[arg(long, value_name = "ADDRESS")]
     #[serde(skip_serializing_if = "Option::is_none")]
     advertise: Option<String>,
+    /// Silence after which another node counts as lost [default: auto, 5s]
+    #[arg(long, value_name = "TIME")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    node_timeout: Option<String>,
+    /// How soon a meta leader that has stopped is replaced; also the longest wait for a Raft
+    /// append [default: 750ms]
+    #[arg(long, value_name = "TIME")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    election_timeout: Option<String>,
+    /// A node does not start if its clock is further behind its meta log, or further from the
+    /// clocks of the meta nodes; 0s turns the check off [default: 5min]
+    #[arg(long, value_name = "TIME")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_clock_skew: Option<String>,
     /// Certificate (PEM) for mutual TLS between nodes; set it on all nodes or none
     #[arg(long, value_name = "FILE")]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -187,6 +205,10 @@ pub struct Flags {
     #[arg(long, value_name = "BACKUP")]
     #[serde(skip_serializing_if = "Option::is_none")]
     restore: Option<String>,
+    /// Found a new cluster from this meta node's log, after the majority was lost for good
+    #[arg(long)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    force_new_cluster: bool,
     /// With --restore: serve the backup read-only, beside the running database
     #[arg(long)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -253,6 +275,10 @@ pub struct Config {
     pub backup_interval: Duration,
     /// How far back automatic backups can restore.
     pub backup_retention: Duration,
+    /// The object store that gets a copy of the backups.
+    pub backup_url: Option<String>,
+    /// How wrong the clock may be at the start; zero: it is not checked.
+    pub max_clock_skew: Duration,
     /// How long superseded rows of tables and views are kept; zero: they are not.
     pub time_travel_retention: Duration,
     /// Minimum retention of error records.
@@ -281,6 +307,12 @@ pub struct ClusterConfig {
     pub listen: SocketAddr,
     /// Address at which other nodes reach this one.
     pub advertise: String,
+    /// Silence after which another node counts as lost.
+    pub node_timeout: Duration,
+    /// Silence after which a meta leader whose port is closed is replaced.
+    pub election_timeout: Duration,
+    /// Founds a new cluster from this node's log.
+    pub force_new_cluster: bool,
     /// Mutual TLS; with `None`, peers are not authenticated.
     pub tls: Option<TlsFiles>,
 }
@@ -302,13 +334,15 @@ impl Config {
         if self.tls.is_some() { "https" } else { "http" }
     }
 
+    /// The object store without its options, for the meta log and for messages.
+    pub fn store_name(&self) -> String {
+        let url = self.store_url.split('?').next().unwrap_or_default().trim_end_matches('/');
+        let path = std::path::absolute(url).ok().filter(|_| !url.contains(":/"));
+        path.map_or_else(|| url.to_owned(), |path| path.display().to_string())
+    }
+
     /// Name and value of every setting, as `eddy_catalog.settings` shows them.
     pub fn rows(&self) -> Vec<(String, String)> {
-        let millis = |d: Duration| format!("{}ms", d.as_millis());
-        let tls = self.cluster.as_ref().and_then(|c| c.tls.as_ref());
-        let tls_file = |file: fn(&TlsFiles) -> &PathBuf| {
-            tls.map(|t| file(t).display().to_string()).unwrap_or_default()
-        };
         let client_tls = |file: fn(&ClientTls) -> Option<&PathBuf>| {
             self.tls
                 .as_ref()
@@ -358,22 +392,11 @@ impl Config {
             ("flush_interval", millis(self.flush_interval)),
             ("backup_interval", millis(self.backup_interval)),
             ("backup_retention", millis(self.backup_retention)),
+            ("backup_url", self.backup_url.as_deref().map(without_secrets).unwrap_or_default()),
+            ("max_clock_skew", millis(self.max_clock_skew)),
             ("time_travel_retention", millis(self.time_travel_retention)),
             ("error_retention", millis(self.error_retention)),
             ("backfill_rows", self.backfill_rows.to_string()),
-            (
-                "roles",
-                self.cluster
-                    .as_ref()
-                    .map(|c| c.roles.iter().map(NodeRole::to_string).collect::<Vec<_>>().join(","))
-                    .unwrap_or_default(),
-            ),
-            ("meta", self.cluster.as_ref().map(|c| c.meta.join(",")).unwrap_or_default()),
-            ("listen", self.cluster.as_ref().map(|c| c.listen.to_string()).unwrap_or_default()),
-            ("advertise", self.cluster.as_ref().map(|c| c.advertise.clone()).unwrap_or_default()),
-            ("cluster_cert", tls_file(|t| &t.certificate)),
-            ("cluster_key", tls_file(|t| &t.key)),
-            ("cluster_ca", tls_file(|t| &t.authority)),
             ("tls_cert", client_tls(|t| Some(&t.certificate))),
             ("tls_key", client_tls(|t| Some(&t.key))),
             ("tls_client_ca", client_tls(|t| t.authority.as_ref())),
@@ -389,9 +412,36 @@ impl Config {
             ("log", self.log.clone()),
         ]
         .into_iter()
+        .chain(self.cluster_rows())
         .map(|(name, value)| (name.to_owned(), value))
         .collect()
     }
+
+    /// All are empty for a standalone server.
+    fn cluster_rows(&self) -> [(&'static str, String); 10] {
+        let text = |of: &dyn Fn(&ClusterConfig) -> String| {
+            self.cluster.as_ref().map(of).unwrap_or_default()
+        };
+        let tls_file = |file: fn(&TlsFiles) -> &PathBuf| {
+            text(&|c| c.tls.as_ref().map(|tls| file(tls).display().to_string()).unwrap_or_default())
+        };
+        [
+            ("roles", text(&|c| Vec::from_iter(c.roles.iter().map(NodeRole::to_string)).join(","))),
+            ("meta", text(&|c| c.meta.join(","))),
+            ("listen", text(&|c| c.listen.to_string())),
+            ("advertise", text(&|c| c.advertise.clone())),
+            ("node_timeout", text(&|c| millis(c.node_timeout))),
+            ("election_timeout", text(&|c| millis(c.election_timeout))),
+            ("force_new_cluster", text(&|c| c.force_new_cluster.to_string())),
+            ("cluster_cert", tls_file(|t| &t.certificate)),
+            ("cluster_key", tls_file(|t| &t.key)),
+            ("cluster_ca", tls_file(|t| &t.authority)),
+        ]
+    }
+}
+
+fn millis(time: Duration) -> String {
+    format!("{}ms", time.as_millis())
 }
 
 /// Shown instead of a password.
@@ -517,7 +567,7 @@ impl Flags {
             {
                 format!("\"{HIDDEN}\"")
             }
-            ("store_url", Some(url)) => format!("{:?}", without_secrets(url)),
+            ("store_url" | "backup_url", Some(url)) => format!("{:?}", without_secrets(url)),
             _ => value.to_string(),
         };
         Ok(values

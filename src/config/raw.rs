@@ -4,8 +4,10 @@ use super::units::{address, duration, number, size, time};
 use super::{ClusterConfig, Config, ConfigError, TlsFiles, machine};
 use eddyline_connect::access::AccessPolicy;
 use eddyline_login::tls::ClientTls;
+use eddyline_protocol::node::NodeRole;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
+use std::time::Duration;
 
 /// The value of a setting that follows from the others.
 pub(super) const AUTO: &str = "auto";
@@ -33,6 +35,8 @@ pub(super) struct RawSettings {
     flush_interval: String,
     backup_interval: String,
     backup_retention: String,
+    backup_url: String,
+    max_clock_skew: String,
     time_travel_retention: String,
     error_retention: String,
     backfill_rows: Number,
@@ -40,6 +44,8 @@ pub(super) struct RawSettings {
     meta: String,
     listen: String,
     advertise: String,
+    node_timeout: String,
+    election_timeout: String,
     cluster_cert: String,
     cluster_key: String,
     cluster_ca: String,
@@ -50,6 +56,7 @@ pub(super) struct RawSettings {
     secret_key: String,
     allow_anybody: bool,
     restore: String,
+    force_new_cluster: bool,
     read_only: bool,
     paused: bool,
     log: String,
@@ -136,6 +143,8 @@ pub(super) fn defaults() -> RawSettings {
         flush_interval: "5s".into(),
         backup_interval: AUTO.into(),
         backup_retention: AUTO.into(),
+        backup_url: String::new(),
+        max_clock_skew: "5min".into(),
         time_travel_retention: "0s".into(),
         error_retention: "30d".into(),
         backfill_rows: Number::Plain(16_384),
@@ -143,6 +152,8 @@ pub(super) fn defaults() -> RawSettings {
         meta: String::new(),
         listen: "127.0.0.1:4568".into(),
         advertise: String::new(),
+        node_timeout: AUTO.into(),
+        election_timeout: "750ms".into(),
         cluster_cert: String::new(),
         cluster_key: String::new(),
         cluster_ca: String::new(),
@@ -153,6 +164,7 @@ pub(super) fn defaults() -> RawSettings {
         secret_key: String::new(),
         allow_anybody: false,
         restore: String::new(),
+        force_new_cluster: false,
         read_only: false,
         paused: false,
         log: "info".into(),
@@ -178,50 +190,15 @@ fn session_defaults(text: &str) -> Result<Vec<(String, String)>, ConfigError> {
 
 impl RawSettings {
     pub(super) fn resolve(&self) -> Result<Config, ConfigError> {
-        let parallelism = number("parallelism", &self.parallelism.text())?;
-        if !(1..=256).contains(&parallelism) {
-            return Err(ConfigError(format!(
-                "parallelism must be between 1 and 256, not {parallelism}"
-            )));
-        }
-        let memory_limit_bytes = size("memory_limit", &self.memory_limit.text())?;
-        if memory_limit_bytes < 64 << 20 {
-            return Err(ConfigError("memory_limit must be at least 64MiB".into()));
-        }
-        let backfill_rows = number("backfill_rows", &self.backfill_rows.text())?;
-        if !(1..=1 << 20).contains(&backfill_rows) {
-            return Err(ConfigError(format!(
-                "backfill_rows must be between 1 and {}, not {backfill_rows}",
-                1 << 20
-            )));
-        }
+        let (parallelism, memory_limit_bytes, backfill_rows) = self.sizes()?;
         let cluster = self.cluster()?;
-        if cluster.is_some() && self.store_url.is_empty() {
-            return Err(ConfigError(
-                "a cluster node needs store_url: the object store that all nodes share".into(),
-            ));
-        }
+        self.check_combinations(cluster.as_ref())?;
         let data_dir = PathBuf::from(&self.data_dir);
         let store_url = match self.store_url.as_str() {
             "" => data_dir.join("store").display().to_string(),
             url => url.to_owned(),
         };
-        if self.read_only && (self.restore.is_empty() || cluster.is_some()) {
-            return Err(ConfigError(
-                "read_only needs restore, and a standalone server; that can also open the backup \
-                 of a cluster"
-                    .into(),
-            ));
-        }
-        // A backup that is lost with the data directory is of no use. In a directory, retained
-        // files could fill the disk.
-        let backup_interval = if self.store_url.is_empty() || store_url.starts_with("memory:") {
-            "0s"
-        } else {
-            "10s"
-        };
-        let backup_retention =
-            if eddyline_objects::CloudService::of(&store_url).is_some() { "1h" } else { "0s" };
+        let (backup_interval, backup_retention) = self.backup_times(&store_url)?;
         Ok(Config {
             store_url,
             data_dir,
@@ -251,14 +228,10 @@ impl RawSettings {
             barrier_interval: time("barrier_interval", &self.barrier_interval)?,
             checkpoint_interval: time("checkpoint_interval", &self.checkpoint_interval)?,
             flush_interval: duration("flush_interval", &self.flush_interval)?,
-            backup_interval: duration(
-                "backup_interval",
-                or_auto(&self.backup_interval, backup_interval),
-            )?,
-            backup_retention: duration(
-                "backup_retention",
-                or_auto(&self.backup_retention, backup_retention),
-            )?,
+            backup_interval,
+            backup_retention,
+            backup_url: (!self.backup_url.is_empty()).then(|| self.backup_url.clone()),
+            max_clock_skew: duration("max_clock_skew", &self.max_clock_skew)?,
             time_travel_retention: duration("time_travel_retention", &self.time_travel_retention)?,
             error_retention: duration("error_retention", &self.error_retention)?,
             backfill_rows: backfill_rows as usize,
@@ -270,8 +243,62 @@ impl RawSettings {
         })
     }
 
+    /// The parallelism, the memory limit and the rows of a backfill batch.
+    fn sizes(&self) -> Result<(u64, u64, u64), ConfigError> {
+        let parallelism = number("parallelism", &self.parallelism.text())?;
+        if !(1..=256).contains(&parallelism) {
+            return Err(ConfigError(format!(
+                "parallelism must be between 1 and 256, not {parallelism}"
+            )));
+        }
+        let memory_limit_bytes = size("memory_limit", &self.memory_limit.text())?;
+        if memory_limit_bytes < 64 << 20 {
+            return Err(ConfigError("memory_limit must be at least 64MiB".into()));
+        }
+        let backfill_rows = number("backfill_rows", &self.backfill_rows.text())?;
+        if !(1..=1 << 20).contains(&backfill_rows) {
+            return Err(ConfigError(format!(
+                "backfill_rows must be between 1 and {}, not {backfill_rows}",
+                1 << 20
+            )));
+        }
+        Ok((parallelism, memory_limit_bytes, backfill_rows))
+    }
+
+    fn check_combinations(&self, cluster: Option<&ClusterConfig>) -> Result<(), ConfigError> {
+        let is_meta = cluster.is_some_and(|cluster| cluster.roles.contains(&NodeRole::Meta));
+        let restores = !self.restore.is_empty();
+        let message = if cluster.is_some() && self.store_url.is_empty() {
+            "a cluster node needs store_url: the object store that all nodes share"
+        } else if self.read_only && (!restores || cluster.is_some()) {
+            "read_only needs restore, and a standalone server; that can also open the backup of a cluster"
+        } else if self.force_new_cluster && (restores || !is_meta) {
+            "force_new_cluster is for a node with the meta role, and without restore"
+        } else if !self.backup_url.is_empty() && self.backup_url == self.store_url {
+            "backup_url must be another object store than store_url"
+        } else {
+            return Ok(());
+        };
+        Err(ConfigError(message.into()))
+    }
+
+    /// The interval and the retention. A backup that is lost with the data directory is of no use.
+    /// In a directory, retained files could fill the disk.
+    fn backup_times(&self, store_url: &str) -> Result<(Duration, Duration), ConfigError> {
+        let is_local = self.store_url.is_empty() || store_url.starts_with("memory:");
+        let interval = if is_local && self.backup_url.is_empty() { "0s" } else { "10s" };
+        let retention =
+            if eddyline_objects::CloudService::of(store_url).is_some() { "1h" } else { "0s" };
+        Ok((
+            duration("backup_interval", or_auto(&self.backup_interval, interval))?,
+            duration("backup_retention", or_auto(&self.backup_retention, retention))?,
+        ))
+    }
+
     fn cluster(&self) -> Result<Option<ClusterConfig>, ConfigError> {
-        let (roles, meta) = (list(&self.roles), list(&self.meta));
+        self.timeouts()?;
+        let roles = list(&self.roles);
+        let meta = list(&self.meta);
         if roles.is_empty() && meta.is_empty() {
             return Ok(None);
         }
@@ -289,13 +316,34 @@ impl RawSettings {
             roles.iter().map(|r| r.parse().map_err(ConfigError)).collect::<Result<_, _>>()?;
         let advertise =
             if self.advertise.is_empty() { self.listen.clone() } else { self.advertise.clone() };
+        let (node_timeout, election_timeout) = self.timeouts()?;
         Ok(Some(ClusterConfig {
             roles,
             meta,
+            node_timeout,
+            election_timeout,
+            force_new_cluster: self.force_new_cluster,
             listen: address("listen", &self.listen)?,
             advertise,
             tls: self.tls_files()?,
         }))
+    }
+
+    /// The node timeout and the election timeout.
+    fn timeouts(&self) -> Result<(Duration, Duration), ConfigError> {
+        // Unoptimised code can keep a busy node from sending for seconds.
+        let automatic = if cfg!(debug_assertions) { "10s" } else { "5s" };
+        let node = time("node_timeout", or_auto(&self.node_timeout, automatic))?;
+        let election = time("election_timeout", &self.election_timeout)?;
+        if !(Duration::from_secs(1)..=Duration::from_secs(3600)).contains(&node) {
+            return Err(ConfigError("node_timeout must be between 1s and 1h".into()));
+        }
+        if !(Duration::from_millis(300)..=node).contains(&election) {
+            return Err(ConfigError(
+                "election_timeout must be between 300ms and node_timeout".into(),
+            ));
+        }
+        Ok((node, election))
     }
 
     fn client_tls(&self) -> Result<Option<ClientTls>, ConfigError> {

@@ -51,7 +51,7 @@ impl SinkWriterParams {
     /// A version that rises with the position, after a restore, and from a sink to its successor:
     /// Unix nanoseconds, plus `step` for each change.
     pub(crate) fn version_at(&self, position: i64, step: u64) -> u64 {
-        self.timeline(position).unwrap_or(self.created).millis() * 1_000_000
+        self.timeline(position).unwrap_or(self.created).version_millis() * 1_000_000
             + position as u64 * step
     }
 }

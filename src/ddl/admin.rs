@@ -1,7 +1,9 @@
 //! Runs administrative commands.
 
 use crate::output::CommandOutput;
+use crate::repair;
 use crate::{jobs, recover, store};
+use eddyline_protocol::node::NodeAdminCommand;
 use eddyline_serving::CancelToken;
 use eddyline_session::outcome::{CommandTag, StatementOutcome};
 use eddyline_session::run::settings;
@@ -24,16 +26,21 @@ pub(super) async fn run(
         AdminCommand::BackUp(name) => {
             output = store::back_up(session, name.as_deref(), cancel).await?
         }
-        AdminCommand::DropBackup(name) => {
-            cancel.race(session.frontend.serving().store().drop_backup(name)).await?
-        }
+        AdminCommand::DropBackup(name) => store::drop_backup(session, name, cancel).await?,
         AdminCommand::Node(order) => {
+            if let NodeAdminCommand::Drain(node) = order {
+                session.frontend.dml().quiesce(*node).await;
+            }
             cancel.race(session.frontend.coordinator().order(*order)).await?
         }
         AdminCommand::VerifyStore => output = store::verify(session, cancel).await?,
         AdminCommand::ShowDefinitions => output = crate::deploy::dump(session)?,
         AdminCommand::Apply(request) => {
             output = Box::pin(crate::deploy::apply(session, request, cancel)).await?
+        }
+        AdminCommand::ResetClock => Box::pin(repair::reset_clock(session, cancel)).await?,
+        AdminCommand::Repair(kind, name) => {
+            Box::pin(repair::repair(session, *kind, name, cancel)).await?
         }
         AdminCommand::Compact => store::compact(session, cancel).await?,
     }

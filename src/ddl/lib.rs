@@ -16,6 +16,7 @@ mod executor;
 mod jobs;
 mod output;
 mod recover;
+mod repair;
 mod roles;
 mod schema_following;
 mod steps;

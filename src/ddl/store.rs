@@ -1,15 +1,25 @@
 //! Store maintenance: VERIFY STORE, VACUUM FULL and backups.
 
 use crate::output::CommandOutput;
+use eddyline_protocol::store_change::StoreChange;
 use eddyline_serving::CancelToken;
 use eddyline_session::outcome::Notice;
 use eddyline_session::session::Session;
 use eddyline_types::Result;
+use eddyline_types::SqlState;
+use std::collections::BTreeSet;
 
 /// Returns one row per problem, and a notice with the totals checked.
 pub(crate) async fn verify(session: &Session, cancel: &CancelToken) -> Result<CommandOutput> {
     let store = session.frontend.serving().store().clone();
     let found = cancel.race(store.verify()).await?;
+    let recorded = store.snapshot().version().damaged.clone();
+    let objects = found.problems.iter().map(|problem| &problem.object);
+    for object in BTreeSet::from_iter(objects.chain(recorded.iter().map(|(_, object)| object))) {
+        if let Some(change) = cancel.race(store.check_damage(object)).await? {
+            record(session, change).await?;
+        }
+    }
     let summary = format!(
         "verified {} objects of {} bytes with {} rows; {} other objects are not committed or wait \
          to be deleted",
@@ -53,6 +63,7 @@ pub(crate) async fn back_up(
     eddyline_session::write::request::settle_asynchronous(&session.frontend, |_| true, cancel)
         .await?;
     let made = cancel.race(store.back_up(&name, || coordinator.backup())).await?;
+    record(session, StoreChange::SetBackup { name: name.clone(), exists: true }).await?;
     Ok(CommandOutput {
         notices: Vec::new(),
         columns: vec![
@@ -61,4 +72,25 @@ pub(crate) async fn back_up(
             vec![made.bytes.to_string()],
         ],
     })
+}
+
+/// Drops a named backup, also one whose object is lost.
+pub(crate) async fn drop_backup(session: &Session, name: &str, cancel: &CancelToken) -> Result<()> {
+    let was_recorded = session.frontend.coordinator().has_backup(name);
+    if was_recorded {
+        record(session, StoreChange::SetBackup { name: name.to_owned(), exists: false }).await?;
+    }
+    match cancel.race(session.frontend.serving().store().drop_backup(name)).await {
+        Err(error) if was_recorded && error.sqlstate() == SqlState::UNDEFINED_OBJECT => Ok(()),
+        dropped => dropped,
+    }
+}
+
+/// Nodes of the last release could not read it, and a backup that is open read-only has no log.
+async fn record(session: &Session, change: StoreChange) -> Result<()> {
+    let frontend = &session.frontend;
+    if frontend.catalog().is_upgrading() || frontend.limits().is_read_only {
+        return Ok(());
+    }
+    frontend.coordinator().change_catalog(change.into()).await
 }

@@ -2,10 +2,14 @@
 //! paused time in tests works.
 #![allow(clippy::disallowed_methods)]
 
+use crate::clock_guard::ClockGuard;
 use crate::simulation;
+use parking_lot::Mutex;
 use std::future::Future;
+use std::sync::LazyLock;
 use std::time::Duration;
 
+pub use crate::clock_guard::JUMP_TOLERANCE_MS;
 /// A point of the monotonic clock.
 pub use tokio::time::Instant;
 
@@ -42,6 +46,33 @@ pub fn unix_micros() -> u64 {
 /// Milliseconds since the Unix epoch.
 pub fn unix_millis() -> u64 {
     unix_micros() / 1000
+}
+
+/// [`unix_millis`] without its recent jumps: the time for epochs, and for what expires.
+pub fn trusted_millis() -> u64 {
+    with_guard(|guard| guard.read(unix_millis(), monotonic_nanos() / 1_000_000, suspended_millis))
+}
+
+/// Follows the wall clock from now on, also if it has just jumped.
+pub fn accept_jump() {
+    with_guard(|guard| *guard = ClockGuard::default());
+}
+
+fn with_guard<T>(work: impl FnOnce(&mut ClockGuard) -> T) -> T {
+    static GUARD: LazyLock<Mutex<ClockGuard>> = LazyLock::new(Mutex::default);
+    match simulation::current() {
+        Some(process) => work(&mut process.clock_guard.lock()),
+        None if simulation::is_on() => work(&mut ClockGuard::default()),
+        None => work(&mut GUARD.lock()),
+    }
+}
+
+/// Grows by the time that the machine is suspended, which Linux counts in its uptime only.
+fn suspended_millis() -> i64 {
+    let text =
+        (!simulation::is_on()).then(|| std::fs::read_to_string("/proc/uptime").ok()).flatten();
+    let uptime = text.and_then(|text| text.split(' ').next()?.parse::<f64>().ok());
+    uptime.map_or(0, |seconds| (seconds * 1e3) as i64 - (monotonic_nanos() / 1_000_000) as i64)
 }
 
 pub async fn sleep(duration: Duration) {

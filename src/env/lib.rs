@@ -6,6 +6,7 @@
 
 pub mod backoff;
 pub mod clock;
+mod clock_guard;
 pub mod failpoint;
 mod job_series;
 pub mod metrics;

@@ -21,6 +21,10 @@ const RAFT_COMMIT_BUCKETS: &[f64] =
 const HELP: &[(&str, &str)] = &[
     ("eddyline_backfill_rows_total", "Number of stored rows that backfills have read"),
     ("eddyline_backup_failures_total", "Number of automatic backups that failed"),
+    (
+        "eddyline_backup_copy_timestamp_seconds",
+        "Unix time at which backup_url had the newest backup, in seconds",
+    ),
     ("eddyline_backup_interval_seconds", "Value of the backup_interval setting, in seconds"),
     (
         "eddyline_backup_timestamp_seconds",

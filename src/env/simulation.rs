@@ -4,7 +4,7 @@
 mod process;
 
 pub use process::{InjectedFault, ProcessStatus, SimulatedProcess, fail, fault_point};
-pub(crate) use process::{clock_offset_micros, inherit};
+pub(crate) use process::{clock_offset_micros, current, inherit};
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, Ordering};

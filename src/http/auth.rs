@@ -38,6 +38,7 @@ pub(crate) async fn guard(
 }
 
 async fn authenticate(app: &HttpState, request: &ServiceRequest) -> Result<String, HttpError> {
+    app.frontend.try_synchronize().await;
     database::select(app, request)?;
     let (path, database) = (request.match_info().as_str(), database::name(request.request()));
     let exists = app.frontend.catalog().has_database(&database);

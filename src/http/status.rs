@@ -18,11 +18,13 @@ pub(crate) async fn healthz() -> HttpResponse {
     HttpResponse::Ok().json(json!({ "status": "ok" }))
 }
 
-/// `GET /readyz`: statements can be run, and every job that should run does; if not, 503 and the
-/// reason.
+/// `GET /readyz`: the node is current, statements can be run, and every job that should run does;
+/// if not, 503 and the reason.
 #[utoipa::path(get, path = "/readyz", operation_id = "isReady", summary = "Check readiness: statements are accepted and all jobs are running", description = "", responses((status = 200, description = "Ready", body = Object), (status = 503, description = "Not ready", body = Object)))]
 pub(crate) async fn readyz(request: HttpRequest, app: web::Data<HttpState>) -> HttpResponse {
-    let (catalog, frontiers) = (app.catalog(&request), app.frontend.frontiers());
+    let is_current = app.frontend.try_synchronize().await;
+    let catalog = app.catalog(&request);
+    let frontiers = app.frontend.frontiers();
     let name = |id: eddyline_types::JobId| {
         catalog.relations.get(&id.into()).map_or_else(|| id.to_string(), |r| r.name.clone())
     };
@@ -41,6 +43,7 @@ pub(crate) async fn readyz(request: HttpRequest, app: web::Data<HttpState>) -> H
     // or full.
     let reason = match app.session(&request, None, vec![]) {
         Err(failure) => Some(failure.to_string()),
+        Ok(_) if !is_current => Some("this node has not caught up with a meta leader".to_owned()),
         Ok(_) if waiting.is_empty() => None,
         Ok(_) => Some(format!(
             "{} of {} jobs do not run yet: {}",

@@ -5,7 +5,9 @@ use eddyline_actors::CompactorLease;
 use eddyline_env::clock;
 use eddyline_protocol::Catalog;
 use eddyline_raft_meta::MetaHandle;
+use eddyline_raft_meta::epochs;
 use eddyline_store::Store;
+use eddyline_store::backup::BackupCopy;
 use eddyline_store::backup::BackupSchedule;
 use eddyline_types::Result;
 use std::sync::Arc;
@@ -16,6 +18,11 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Between searches for the late backups of earlier lease holders.
 const LISTING_INTERVAL: Duration = Duration::from_secs(30);
 
+/// A backup that takes longer casts doubt on this node's access to the store.
+const SLOW_BACKUP: Duration = Duration::from_secs(2);
+/// How long the last backup waits for a checkpoint.
+const LAST_FLUSH: Duration = Duration::from_secs(3);
+
 #[derive(Clone)]
 pub(super) struct ContinuousBackup {
     pub store: Store,
@@ -24,6 +31,8 @@ pub(super) struct ContinuousBackup {
     /// Zero: backups are off.
     pub interval: Duration,
     pub retention: Duration,
+    /// Given with `backup_url`.
+    pub copy: Option<Arc<tokio::sync::Mutex<BackupCopy>>>,
 }
 
 impl ContinuousBackup {
@@ -35,6 +44,7 @@ impl ContinuousBackup {
                     Ok(()) if self.interval.is_zero() => return,
                     Ok(()) => {}
                     Err(error) => {
+                        self.lease.doubt_store();
                         metrics::counter!("eddyline_backup_failures_total").increment(1);
                         tracing::warn!(%error, "could not take the automatic backup; retrying");
                         clock::sleep(self.interval.min(RETRY_DELAY * 10)).await;
@@ -60,14 +70,14 @@ impl ContinuousBackup {
                 listed_at = clock::now();
             }
             let start = clock::now();
-            let start_ms = clock::unix_millis();
+            let start_ms = clock::trusted_millis();
             let version = self.meta.version().id;
             let catalog = self.meta.catalog();
             if saved
                 .as_ref()
                 .is_none_or(|saved| saved.0 != version || !Arc::ptr_eq(&saved.1, &catalog))
             {
-                schedule.back_up(&*self.lease, || self.meta.backup()).await?;
+                self.back_up(&mut schedule).await?;
                 saved = Some((version, catalog));
             }
             metrics::gauge!("eddyline_backup_timestamp_seconds").set(start_ms as f64 / 1000.0);
@@ -77,14 +87,51 @@ impl ContinuousBackup {
         Ok(())
     }
 
-    /// Takes a last backup at shutdown.
+    async fn back_up(&self, schedule: &mut BackupSchedule) -> Result<()> {
+        if !epochs::is_ahead(self.meta.state().reserved, clock::trusted_millis()) {
+            schedule.distrust_future_times();
+        }
+        let mut backup = std::pin::pin!(schedule.back_up(&*self.lease, || self.meta.backup()));
+        loop {
+            match clock::timeout(SLOW_BACKUP, &mut backup).await {
+                Some(result) => return result,
+                None => self.lease.doubt_store(),
+            }
+        }
+    }
+
+    /// Keeps the second store up to date while this node has the lease.
+    pub(super) async fn copy(self) {
+        while self.copy.is_some() {
+            let start_ms = clock::trusted_millis();
+            if self.lease.held().is_some() {
+                match self.update_copy().await {
+                    Ok(()) => metrics::gauge!("eddyline_backup_copy_timestamp_seconds")
+                        .set(start_ms as f64 / 1000.0),
+                    Err(error) => {
+                        metrics::counter!("eddyline_backup_failures_total").increment(1);
+                        tracing::warn!(%error, "could not copy the backups to backup_url; retrying");
+                    }
+                }
+            }
+            let interval = if self.interval.is_zero() { LISTING_INTERVAL } else { self.interval };
+            clock::sleep(interval.min(LISTING_INTERVAL)).await;
+        }
+    }
+
+    async fn update_copy(&self) -> Result<()> {
+        let Some(copy) = &self.copy else { return Ok(()) };
+        copy.lock().await.update(self.meta.state().origin(), &*self.lease).await
+    }
+
+    /// Takes a last backup at shutdown, with the commits that are not durable yet.
     pub(super) async fn finish(&self) -> Result<()> {
         if self.interval.is_zero() || self.lease.held().is_none() {
             return Ok(());
         }
-        BackupSchedule::resume(self.store.clone(), self.retention)
-            .await?
-            .back_up(&*self.lease, || self.meta.backup())
-            .await
+        let flushed = self.meta.flush(LAST_FLUSH).await;
+        self.back_up(&mut BackupSchedule::resume(self.store.clone(), self.retention).await?)
+            .await?;
+        self.update_copy().await.and(flushed)
     }
 }

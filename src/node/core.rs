@@ -10,14 +10,19 @@ use super::connector_options::{AppliedOptions, OptionsWaiter};
 use super::connectors::{FrontendGuard, alter_sink, open_endpoint, open_sink, open_source};
 use super::dml_router::DmlRouter;
 use super::locks::LockService;
+use super::outage::wait_for_store;
 use super::ownership::StoreOwnership;
+use super::ownership::name_store;
+use super::progress::ProgressRecorder;
 use super::startup::{ClusterConnections, NodeContext};
 use super::store_service::StorePool;
 use super::system::NodeSystemState;
 use super::{COMMIT_WAIT, memory, plain, retention};
+use super::{damage, preflight};
 use crate::config::Config;
 use anyhow::{Context, Result};
 use eddyline_actors::{CompactionConfig, SharedSegments, StreamWorker, WorkerConfig};
+use eddyline_env::clock;
 use eddyline_env::spawn;
 use eddyline_login::tls::ServerTls;
 use eddyline_objects::ObjectStorage;
@@ -28,8 +33,10 @@ use eddyline_raft_meta::MetaHandle;
 use eddyline_raft_meta::cluster::control_stream::follow_leader;
 use eddyline_rpc::RpcTransport;
 use eddyline_session::{Frontend, FrontendLimits, FrontendParts, RaftMetaClient};
+use eddyline_store::backup::BackupCopy;
 use eddyline_store::{Store, StoreConfig};
 use eddyline_types::{Error, NodeId, ObjectId, SqlState};
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,6 +49,8 @@ const LAST_CHECKPOINT: Duration = Duration::from_secs(30);
 const CLOSE_WAIT: Duration = Duration::from_secs(10);
 /// How long the last backup of a shutdown may take.
 const LAST_BACKUP: Duration = Duration::from_secs(5);
+/// How long a shutdown tries to record the length of its log.
+const LAST_PROGRESS: Duration = Duration::from_secs(2);
 /// How long a shutdown waits for other nodes to take over this node's shards.
 const DRAIN_WAIT: Duration = Duration::from_secs(10);
 
@@ -84,6 +93,10 @@ pub struct Core {
     /// Ends the tasks of this node.
     pub(super) stop: CancellationToken,
     peers: Option<ClusterConnections>,
+    /// Only a node with a meta log has one.
+    progress: Option<Arc<ProgressRecorder>>,
+    /// The time of the backup that this start has restored.
+    pub(super) restored_to_ms: Option<u64>,
 }
 
 /// State shared by the startup steps.
@@ -97,7 +110,57 @@ struct CoreBuilder<'a> {
     stop: CancellationToken,
 }
 
-impl CoreBuilder<'_> {
+impl<'a> CoreBuilder<'a> {
+    async fn open(config: &'a Config, infrastructure: &Infrastructure) -> Result<Self> {
+        let base = NodeContext::open(config, infrastructure).await?;
+        let objects = with_disk_cache(infrastructure.objects.clone(), config).await?;
+        let peers = base.peers.as_ref();
+        // A standalone server knows all its readers.
+        let reader_grace = peers.map_or(Duration::ZERO, |_| infrastructure.reader_grace);
+        let settings = StoreConfig { reader_grace, ..store_config(config) };
+        let store = Store::open(objects, settings, base.meta.version()).await.map_err(plain)?;
+        let nodes = peers.map(|peers| peers.nodes.clone());
+        let stores = StorePool::new(base.node, store.clone(), base.meta.clone(), nodes);
+        let applied_options =
+            peers.map(|peers| peers.services.applied_options.clone()).unwrap_or_default();
+        Ok(CoreBuilder {
+            shared_segments: SharedSegments::default(),
+            applied_options,
+            config,
+            base,
+            store,
+            stores,
+            stop: CancellationToken::new(),
+        })
+    }
+
+    /// A member of a cluster records its start, and has the log name the store.
+    async fn record_progress(&self) -> Result<Option<Arc<ProgressRecorder>>> {
+        let NodeContext { node, meta, ownership, peers, .. } = &self.base;
+        if !self.has(NodeRole::Meta) {
+            return Ok(None);
+        }
+        let recorder = ProgressRecorder::new(self.config, self.store.objects(), meta, *node);
+        let recorder = Arc::new(recorder.map_err(plain)?);
+        if peers.is_some() {
+            wait_for_store(|| recorder.record()).await.map_err(plain)?;
+            self.background(
+                "store-name",
+                Box::pin(name_store(meta.clone(), self.config.store_name())),
+            );
+        }
+        let ownership = ownership.clone();
+        let running = recorder.clone();
+        self.background(
+            "progress",
+            Box::pin(async move {
+                ownership.wait_held().await;
+                running.run().await;
+            }),
+        );
+        Ok(Some(recorder))
+    }
+
     fn has(&self, role: NodeRole) -> bool {
         self.base.roles.contains(&role)
     }
@@ -128,6 +191,7 @@ impl CoreBuilder<'_> {
                 ownership.upgrade().ok_or_else(|| Error::cancelled("the node is stopping"));
             Box::pin(async move { ownership?.verify().await })
         }));
+        self.background("damage", Box::pin(damage::report(store.clone(), meta.clone())));
         self.background("ownership", Box::pin(self.base.ownership.clone().watch()));
         if !self.base.ownership.is_held() {
             // The data directory may yet turn out to be an old copy, so its log alone must
@@ -145,6 +209,7 @@ impl CoreBuilder<'_> {
         // A coordinator in this process installs versions itself.
         if let Some(peers) = &self.base.peers {
             peers.services.set_store(store.clone());
+            self.background("read-lease", Box::pin(meta.clone().keep_read_lease()));
             self.background(
                 "apply-versions",
                 Box::pin(async move { meta.apply_versions(store).await }),
@@ -190,7 +255,7 @@ impl CoreBuilder<'_> {
             Some(peers) => {
                 peers.services.set_worker(
                     worker.clone(),
-                    LockService::new(worker.clone(), meta.clone(), store.clone()),
+                    LockService::new(*node, worker.clone(), meta.clone(), store.clone()),
                 );
                 self.background(
                     "control-stream",
@@ -222,14 +287,24 @@ impl CoreBuilder<'_> {
         &self,
         worker: &StreamWorker,
         garbage_interval: Duration,
-    ) -> (CancellationToken, ContinuousBackup) {
+    ) -> Result<(CancellationToken, ContinuousBackup)> {
         let NodeContext { node, meta, ownership, .. } = &self.base;
         let lease =
             Arc::new(LeaseHolder::new(meta.clone(), *node, ownership.clone(), self.stores.clone()));
         self.background("compactor-lease", Box::pin(lease.clone().keep()));
         let interval = self.config.backup_interval;
         let retention = self.config.backup_retention;
+        let copy = self
+            .config
+            .backup_url
+            .as_deref()
+            .map(ObjectStorage::open)
+            .transpose()
+            .map_err(plain)?;
+        let copy =
+            copy.map(|to| Arc::new(BackupCopy::new(self.store.objects(), to, retention).into()));
         let backups = ContinuousBackup {
+            copy,
             store: self.store.clone(),
             meta: meta.clone(),
             lease: lease.clone(),
@@ -237,6 +312,11 @@ impl CoreBuilder<'_> {
             retention,
         };
         self.background("backups", Box::pin(backups.clone().run()));
+        self.background("backup-copies", Box::pin(backups.clone().copy()));
+        self.background(
+            "damage-checks",
+            Box::pin(damage::recheck(self.store.clone(), meta.clone(), lease.clone())),
+        );
         self.background(
             "error-retention",
             Box::pin(retention::limit_errors(
@@ -246,13 +326,9 @@ impl CoreBuilder<'_> {
             )),
         );
         let retention = Some(self.config.time_travel_retention).filter(|r| !r.is_zero());
-        (
-            worker.start_compaction(
-                CompactionConfig { retention, garbage_interval, ..CompactionConfig::default() },
-                lease,
-            ),
-            backups,
-        )
+        let settings =
+            CompactionConfig { retention, garbage_interval, ..CompactionConfig::default() };
+        Ok((worker.start_compaction(settings, lease), backups))
     }
 
     fn start_sessions(
@@ -378,39 +454,19 @@ fn store_config(config: &Config) -> StoreConfig {
 impl Core {
     /// Starts the node's roles and returns once it has joined. The error is one line for the user.
     pub async fn start(config: &Config, infrastructure: Infrastructure) -> Result<Core> {
-        let base = NodeContext::open(config, &infrastructure).await?;
-        let objects = with_disk_cache(infrastructure.objects, config).await?;
-        // A standalone server knows all its readers.
-        let reader_grace =
-            if base.peers.is_some() { infrastructure.reader_grace } else { Duration::ZERO };
-        let store = Store::open(
-            objects,
-            StoreConfig { reader_grace, ..store_config(config) },
-            base.meta.version(),
-        )
-        .await
-        .map_err(plain)?;
-        let stores = StorePool::new(
-            base.node,
-            store.clone(),
-            base.meta.clone(),
-            base.peers.as_ref().map(|peers| peers.nodes.clone()),
-        );
-        let applied_options = base
-            .peers
-            .as_ref()
-            .map(|peers| peers.services.applied_options.clone())
-            .unwrap_or_default();
-        let assembly = CoreBuilder {
-            shared_segments: SharedSegments::default(),
-            applied_options,
-            config,
-            base,
-            store,
-            stores,
-            stop: CancellationToken::new(),
-        };
+        let Infrastructure { objects, transport, .. } = &infrastructure;
+        preflight::check(config, objects, transport).await.map_err(plain)?;
+        Self::start_checked(config, infrastructure).await
+    }
+
+    pub(super) async fn start_checked(
+        config: &Config,
+        infrastructure: Infrastructure,
+    ) -> Result<Core> {
+        let started_ms = clock::unix_millis();
+        let assembly = CoreBuilder::open(config, &infrastructure).boxed().await?;
         assembly.follow_meta();
+        let progress = assembly.record_progress().await?;
         let compacts = assembly.has(NodeRole::Compactor);
         let (lent, for_sinks) = watch::channel(None);
         let worker = if compacts || assembly.has(NodeRole::Compute) {
@@ -418,27 +474,30 @@ impl Core {
         } else {
             None
         };
-        let compaction = worker
-            .as_ref()
-            .filter(|_| compacts)
-            .map(|worker| assembly.start_compaction(worker, infrastructure.garbage_interval));
+        let compactor = worker.as_ref().filter(|_| compacts);
+        let compaction = compactor
+            .map(|worker| assembly.start_compaction(worker, infrastructure.garbage_interval))
+            .transpose()?;
         let (frontend, system) = assembly.start_sessions(worker.as_ref())?;
         assembly.background(
             "lend-frontend",
             Box::pin(FrontendGuard::new(lent, frontend.clone()).keep()),
         );
+        if assembly.base.peers.is_some() {
+            assembly
+                .background("advisory-locks", Box::pin(frontend.clone().watch_advisory_locks()));
+        }
         if !config.read_only {
             eddyline_ddl::resume(&frontend);
         }
         if assembly.has(NodeRole::Frontend) && !config.read_only {
             eddyline_ddl::finish_upgrade(&frontend).await.map_err(plain)?;
         }
-        let CoreBuilder {
-            base: NodeContext { node, roles, meta, ownership, peers, .. },
-            store,
-            stop,
-            ..
-        } = assembly;
+        let CoreBuilder { base, store, stop, .. } = assembly;
+        let NodeContext { node, roles, meta, ownership, peers, .. } = base;
+        let fork = meta.catalog().forks.last().cloned();
+        let restored_to_ms =
+            fork.filter(|fork| fork.restored_ms >= started_ms).map(|fork| fork.backup_ms);
         Ok(Core {
             node,
             roles,
@@ -451,6 +510,8 @@ impl Core {
             compaction,
             stop,
             peers,
+            progress,
+            restored_to_ms,
         })
     }
 
@@ -475,9 +536,8 @@ impl Core {
 
     /// Moves shards and Raft leadership to other nodes. The first step of a shutdown.
     pub(super) async fn hand_over(&self) {
-        if self.peers.is_none() {
-            return;
-        }
+        let Some(peers) = &self.peers else { return };
+        peers.services.quiesce().await;
         if self.roles.contains(&NodeRole::Compute)
             && let Err(error) = self.meta.drain(self.node, DRAIN_WAIT).await
         {
@@ -490,19 +550,15 @@ impl Core {
         }
     }
 
-    /// Stops the engines. A standalone server writes a last checkpoint first.
+    /// Stops the engines. A standalone server writes a last checkpoint and a backup first.
     pub(super) async fn shutdown(self) -> Result<()> {
         if let Some((compaction, backups)) = &self.compaction {
             compaction.cancel();
             if self.peers.is_none()
-                && !matches!(
-                    eddyline_env::clock::timeout(LAST_BACKUP, backups.finish()).await,
-                    Some(Ok(()))
-                )
+                && !matches!(clock::timeout(LAST_BACKUP, backups.finish()).await, Some(Ok(())))
             {
                 tracing::warn!(
-                    "could not take a last backup; the newest commits are only in the data \
-                     directory"
+                    "could not take a last backup; the newest commits are only in the data directory"
                 );
             }
         }
@@ -513,6 +569,9 @@ impl Core {
         }
         if !self.store.close(CLOSE_WAIT).await {
             tracing::warn!("compaction did not stop in time; its output will be garbage-collected");
+        }
+        if let Some(progress) = self.progress.as_ref().filter(|_| self.ownership.is_held()) {
+            clock::timeout(LAST_PROGRESS, progress.finish()).await;
         }
         ended.map_err(|error| plain(error.context("the last checkpoint failed")))
     }

@@ -2,6 +2,7 @@
 
 use super::abandoned_writes::AbandonedWrites;
 use super::locks::{LOCKS, LockStreamHeader, RemoteLockRequest, RemoteLockResponse, locks_lost};
+use super::locks::{QUIESCE, QUIESCE_WAIT};
 use super::services::{PeerPool, WRITE, WRONG_NODE};
 use arrow::array::BinaryArray;
 use bytes::Bytes;
@@ -187,6 +188,15 @@ impl DmlSink for DmlRouter {
         Box::pin(self.inner.abandoned.wait())
     }
 
+    fn quiesce(&self, node: NodeId) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(connection) = self.inner.connect(node).await {
+                // A node that fails, or is of the last release, is drained without that.
+                connection.call(QUIESCE, Bytes::new(), 2 * QUIESCE_WAIT).await.ok();
+            }
+        })
+    }
+
     fn remote_locks(&self, session: i32) -> Option<Box<dyn RemoteLocks>> {
         Some(Box::new(self.locks(session)))
     }
@@ -271,7 +281,9 @@ impl RemoteLockClient {
             }
         }
         let request = codec::encode(&RemoteLockRequest::Write { others: others.clone() })?;
-        let mut stream = self.stream.take().ok_or_else(locks_lost)?;
+        // Nothing is sent into a stream that has ended, so the outcome is known.
+        let mut stream =
+            self.stream.take_if(|stream| !stream.has_ended()).ok_or_else(locks_lost)?;
         let write = Box::pin(async move {
             let answer =
                 round_trip::<Result<WriteReceipt>>(&mut stream, &[&request, &changes]).await;

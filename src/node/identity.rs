@@ -20,12 +20,13 @@ use eddyline_rpc::{Hello, LocalEndpoint, RpcTransport};
 use eddyline_types::NodeId;
 use serde::{Deserialize, Serialize};
 use std::io::Write;
+use std::path::Path;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The file in the data directory.
-const FILE: &str = "node.toml";
+pub(super) const FILE: &str = "node.toml";
 /// Interval between checks for the store's owner mark.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a restore waits for the old cluster to answer, which may have to elect a leader.
@@ -54,12 +55,34 @@ pub struct NodeIdentity {
     key: Option<Vec<u8>>,
 }
 
-/// A client for a node that has no ID yet.
-fn leader_of(cluster: u64, config: &ClusterConfig, transport: &RpcTransport) -> Arc<LeaderClient> {
+/// A client for a node that has no ID yet. Without a `cluster`, it accepts any.
+pub(super) fn leader_of(
+    cluster: Option<u64>,
+    config: &ClusterConfig,
+    transport: &RpcTransport,
+) -> Arc<LeaderClient> {
+    let name = cluster.map(|cluster| format!("{cluster:016x}")).unwrap_or_default();
     LeaderClient::new(
-        LocalEndpoint::new(Hello::new(format!("{cluster:016x}"), 0), transport.clone()),
+        LocalEndpoint::new(Hello::new(name, 0), transport.clone()),
         config.meta.clone(),
     )
+}
+
+/// The node that a data directory belongs to.
+pub(super) fn stored_node(data_dir: &Path) -> Option<NodeId> {
+    let stored: IdentityFile =
+        toml::from_str(&std::fs::read_to_string(data_dir.join(FILE)).ok()?).ok()?;
+    Some(NodeId(stored.node))
+}
+
+/// Whether a cluster has a leader.
+pub(super) async fn is_running(
+    cluster: u64,
+    config: &ClusterConfig,
+    transport: &RpcTransport,
+) -> bool {
+    let leader = leader_of(Some(cluster), config, transport);
+    config.meta.len() > 1 && leader.ask(MetaRequest::Confirm, Some(OLD_CLUSTER_WAIT)).await.is_ok()
 }
 
 impl NodeIdentity {
@@ -81,35 +104,7 @@ impl NodeIdentity {
         let key = all.secret_key.clone();
         let marked = wait_for_store(|| marks(objects)).await.map_err(super::plain)?;
         if let Ok(text) = std::fs::read_to_string(&file) {
-            let damaged = || {
-                anyhow!(
-                    "{} is damaged; with an empty data directory the node joins as a new one",
-                    file.display()
-                )
-            };
-            let stored: IdentityFile = toml::from_str(&text).map_err(|_| damaged())?;
-            let cluster = u64::from_str_radix(&stored.cluster, 16).map_err(|_| damaged())?;
-            let node = NodeId(stored.node);
-            let is_bootstrapping =
-                stored.restores.is_some() || (marked.is_empty() && node == NodeId(1));
-            if !is_bootstrapping && marked != [cluster] {
-                bail!(
-                    "the object store does not belong to cluster {}, which owns this data \
-                     directory",
-                    stored.cluster
-                );
-            }
-            if stored.restores.is_none() {
-                warn_if_ignored(all);
-            }
-            return Ok(NodeIdentity {
-                cluster,
-                node,
-                is_bootstrapping,
-                restores: stored.restores,
-                file,
-                key,
-            });
+            return Self::load(all, &text, &marked);
         }
         let is_first =
             info.has_role(NodeRole::Meta) && config.meta.first() == Some(&config.advertise);
@@ -120,11 +115,8 @@ impl NodeIdentity {
                 bail!("a backup can be restored into an empty data directory only");
             }
             check_backup(objects, backup, all).await.map_err(super::plain)?;
-            if let ([old], [_, _, ..]) = (marked.as_slice(), config.meta.as_slice())
-                && leader_of(*old, config, transport)
-                    .ask(MetaRequest::Confirm, Some(OLD_CLUSTER_WAIT))
-                    .await
-                    .is_ok()
+            if let [old] = marked.as_slice()
+                && is_running(*old, config, transport).await
             {
                 bail!(
                     "the cluster is running: start this node without --restore to rejoin it, or \
@@ -145,6 +137,33 @@ impl NodeIdentity {
             take_over(objects, cluster).await.map_err(super::plain)?;
         }
         Ok(identity)
+    }
+
+    fn load(config: &Config, text: &str, marked: &[u64]) -> Result<Self> {
+        let file = config.data_dir.join(FILE);
+        let damaged = || {
+            anyhow!(
+                "{} is damaged; with an empty data directory the node joins as a new one",
+                file.display()
+            )
+        };
+        let IdentityFile { cluster: name, node, restores } =
+            toml::from_str(text).map_err(|_| damaged())?;
+        let cluster = u64::from_str_radix(&name, 16).map_err(|_| damaged())?;
+        // The checks at the start have refused a log that knows of a mark.
+        let is_bootstrapping = restores.is_some() || (marked.is_empty() && node == 1);
+        if !is_bootstrapping && marked != [cluster] {
+            bail!(
+                "the object store does not belong to cluster {name}, which owns this data directory. Start with that cluster's --store-url instead of {}, or with an empty directory instead of {}.",
+                config.store_name(),
+                config.data_dir.display()
+            );
+        }
+        if restores.is_none() {
+            warn_if_ignored(config);
+        }
+        let key = config.secret_key.clone();
+        Ok(NodeIdentity { cluster, node: NodeId(node), is_bootstrapping, restores, file, key })
     }
 
     async fn join(
@@ -170,7 +189,7 @@ impl NodeIdentity {
                     ),
                     _ => bail!("the object store is marked by several clusters; it cannot be used"),
                 };
-            let leader = leader_of(cluster, config, transport);
+            let leader = leader_of(Some(cluster), config, transport);
             let left = deadline.saturating_duration_since(clock::now()).max(POLL_INTERVAL);
             let restored = async {
                 loop {
@@ -205,6 +224,7 @@ impl NodeIdentity {
     /// Bootstraps the cluster if necessary, and registers this node's current address and roles.
     pub async fn establish(
         &mut self,
+        config: &Config,
         meta: &MetaHandle,
         leader: &LeaderClient,
         objects: &ObjectStorage,
@@ -226,7 +246,7 @@ impl NodeIdentity {
                 .map_or_else(|| SecretVault::key_of(&self.file.with_file_name("secret.key")), Ok)
                 .map_err(super::plain)?;
             match &self.restores {
-                Some(backup) => restore(objects, meta, backup, self.cluster, key).await,
+                Some(backup) => restore(config, objects, meta, backup, self.cluster, key).await,
                 None => meta.bootstrap(self.cluster, key).await,
             }
             .map_err(super::plain)?;

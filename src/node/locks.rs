@@ -9,6 +9,7 @@ use super::services::WRONG_NODE;
 use arrow::array::BinaryArray;
 use eddyline_actors::StreamWorker;
 use eddyline_env::{clock, failpoint, spawn};
+use eddyline_protocol::JobStatus;
 use eddyline_protocol::control::{DmlChanges, DmlSink, LockTarget, WriteReceipt};
 use eddyline_protocol::{chunk_bytes, codec};
 use eddyline_raft_meta::MetaHandle;
@@ -17,6 +18,7 @@ use eddyline_serving::write::versions::WrittenRows;
 use eddyline_serving::{LocalLockGuard, LockOwner, RowLocks};
 use eddyline_session::advisory_lock_table;
 use eddyline_store::Store;
+use eddyline_types::NodeId;
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, ObjectId, Result, SqlState};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -26,6 +28,14 @@ use std::time::Duration;
 
 /// RPC method of the lock stream.
 pub const LOCKS: u32 = 0x202;
+/// RPC method that lets the open transactions on a node end before it is drained.
+pub const QUIESCE: u32 = 0x206;
+/// How long a drain waits for them.
+pub const QUIESCE_WAIT: Duration = Duration::from_secs(5);
+/// New transactions are held back this much longer, until the tables have left.
+const MOVE_WAIT: Duration = Duration::from_secs(1);
+/// How long a transaction waits for tables that restart here.
+const RESTART_WAIT: Duration = Duration::from_secs(10);
 /// Timeout for sending a response to a frontend.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// After this long, meta is asked again for the outcome of a write.
@@ -111,16 +121,21 @@ pub struct LockService {
     locks: RowLocks,
     /// Lock sets that no write has taken over yet, by owner and number.
     held: Mutex<HashMap<(LockOwner, u64), LockSlot>>,
+    /// Until then, sessions without locks get none.
+    quiesced_until: Mutex<Option<clock::Instant>>,
+    node: NodeId,
 }
 
 impl LockService {
-    pub fn new(worker: StreamWorker, meta: MetaHandle, store: Store) -> Arc<Self> {
+    pub fn new(node: NodeId, worker: StreamWorker, meta: MetaHandle, store: Store) -> Arc<Self> {
         Arc::new(LockService {
             worker,
             meta,
             store,
             locks: RowLocks::default(),
             held: Mutex::default(),
+            quiesced_until: Mutex::default(),
+            node,
         })
     }
 
@@ -158,79 +173,134 @@ impl LockService {
     ) -> Result<()> {
         while let Some(message) = receiving.next_long().await? {
             let request = codec::decode(&message)?;
-            let mut listed = None;
-            let (table, target, waits) = match &request {
-                RemoteLockRequest::Lock { table, keys, waits } => {
-                    listed = keys.as_ref().map(BinaryArray::from_iter_values);
-                    (*table, LockTarget::Rows(listed.as_ref()), *waits)
-                }
-                RemoteLockRequest::LockNames { table, names, is_exclusive, waits } => {
-                    let names = listed.insert(BinaryArray::from_iter_values(names));
-                    (
-                        *table,
-                        if *is_exclusive {
-                            LockTarget::Exclusive(names)
-                        } else {
-                            LockTarget::Shared(names)
-                        },
-                        *waits,
-                    )
-                }
-                RemoteLockRequest::LockShared { table, keys, waits } => (
-                    *table,
-                    LockTarget::SharedRows(listed.insert(BinaryArray::from_iter_values(keys))),
-                    *waits,
-                ),
-                RemoteLockRequest::LockLoad { table, rows, waits } => {
-                    (*table, LockTarget::Load(rows), *waits)
-                }
+            let response = match &request {
                 RemoteLockRequest::CheckVersions { table, rows, since } => {
-                    let answer = RemoteLockResponse {
-                        is_locked: !self.locks.is_written_since(*table, rows, *since),
-                        version: 0,
-                    };
-                    sending.send_long(&[&codec::encode(&answer)?], RESPONSE_TIMEOUT).await?;
-                    continue;
+                    let is_locked = !self.locks.is_written_since(*table, rows, *since);
+                    codec::encode(&RemoteLockResponse { is_locked, version: 0 })?
                 }
                 RemoteLockRequest::Write { others } => {
-                    let changes = receiving
-                        .next_long()
-                        .await?
-                        .ok_or_else(|| Error::internal("a write without changes"))?;
+                    let changes = receiving.next_long().await?;
+                    let changes =
+                        changes.ok_or_else(|| Error::internal("a write without changes"))?;
                     if failpoint::hit("locks.slow_write") {
                         clock::sleep(5 * RETRY_INTERVAL).await;
                     }
-                    let written = self
-                        .write(owner, slot, others, chunk_bytes::decode_changes(&changes)?)
-                        .await;
-                    sending.send_long(&[&codec::encode(&written)?], RESPONSE_TIMEOUT).await?;
-                    continue;
+                    let changes = chunk_bytes::decode_changes(&changes)?;
+                    codec::encode(&self.write(owner, slot, others, changes).await)?
+                }
+                request => {
+                    let Some(is_locked) = self.lock(owner, slot, request, receiving).await? else {
+                        return Ok(());
+                    };
+                    let version = *self.store.versions().borrow();
+                    codec::encode(&RemoteLockResponse { is_locked, version })?
                 }
             };
-            if !self.worker.has_queues(&[table]) || waits && failpoint::hit("locks.wait") {
-                return Err(Error::new(
-                    ErrorKind::Unavailable,
-                    WRONG_NODE,
-                    "the table is on another node",
-                ));
-            }
-            slot.lock().tenures.entry(table).or_insert_with(|| self.worker.write_tenure(table));
-            let mut held = slot.lock().guard.take().ok_or_else(locks_lost)?;
-            let mut is_locked = held.try_lock(table, target);
-            if !is_locked && waits {
-                tokio::select! {
-                    locked = held.lock(table, target) => drop(locked?),
-                    // A waiting session sends nothing, so any event here means that it has
-                    // cancelled.
-                    _ = receiving.next_long() => return Ok(()),
-                }
-                is_locked = true;
-            }
-            slot.lock().guard = Some(held);
-            let answer = RemoteLockResponse { is_locked, version: *self.store.versions().borrow() };
-            sending.send_long(&[&codec::encode(&answer)?], RESPONSE_TIMEOUT).await?;
+            sending.send_long(&[&response], RESPONSE_TIMEOUT).await?;
         }
         Ok(())
+    }
+
+    /// Returns whether the locks were granted; `None`: the session has cancelled.
+    async fn lock(
+        &self,
+        owner: LockOwner,
+        slot: &LockSlot,
+        request: &RemoteLockRequest,
+        receiving: &mut ReceiveHalf<'_>,
+    ) -> Result<Option<bool>> {
+        let mut listed = None;
+        let (table, target, waits) = match request {
+            RemoteLockRequest::Lock { table, keys, waits } => {
+                listed = keys.as_ref().map(BinaryArray::from_iter_values);
+                (*table, LockTarget::Rows(listed.as_ref()), *waits)
+            }
+            RemoteLockRequest::LockNames { table, names, is_exclusive, waits } => {
+                let names = listed.insert(BinaryArray::from_iter_values(names));
+                let target = if *is_exclusive { LockTarget::Exclusive } else { LockTarget::Shared };
+                (*table, target(names), *waits)
+            }
+            RemoteLockRequest::LockShared { table, keys, waits } => {
+                let keys = listed.insert(BinaryArray::from_iter_values(keys));
+                (*table, LockTarget::SharedRows(keys), *waits)
+            }
+            RemoteLockRequest::LockLoad { table, rows, waits } => {
+                (*table, LockTarget::Load(rows), *waits)
+            }
+            RemoteLockRequest::CheckVersions { .. } | RemoteLockRequest::Write { .. } => {
+                return Err(Error::internal("the request takes no lock"));
+            }
+        };
+        if !self.admits(owner, table).await || waits && failpoint::hit("locks.wait") {
+            return Err(Error::new(
+                ErrorKind::Unavailable,
+                WRONG_NODE,
+                "the table is on another node",
+            ));
+        }
+        slot.lock().tenures.entry(table).or_insert_with(|| self.worker.write_tenure(table));
+        let mut held = slot.lock().guard.take().ok_or_else(locks_lost)?;
+        let is_free = held.try_lock(table, target);
+        if !is_free && waits {
+            tokio::select! {
+                locked = held.lock(table, target) => drop(locked?),
+                // A waiting session sends nothing, so any event here means that it has cancelled.
+                _ = receiving.next_long() => return Ok(None),
+            }
+        }
+        slot.lock().guard = Some(held);
+        Ok(Some(is_free || waits))
+    }
+
+    /// Whether a session that `is_meant` holds locks. Advisory locks do not depend on this node.
+    fn has_holder(&self, is_meant: impl Fn(LockOwner) -> bool) -> bool {
+        let advisory = advisory_lock_table(&self.meta.catalog());
+        let has_locks =
+            |slot: &LockSlot| slot.lock().tenures.keys().any(|id| Some(*id) != advisory);
+        self.held.lock().iter().any(|((owner, _), slot)| is_meant(*owner) && has_locks(slot))
+    }
+
+    /// Whether a session may lock a table here. One that holds no locks yet can look elsewhere.
+    async fn admits(&self, owner: LockOwner, table: ObjectId) -> bool {
+        let is_quiesced = self.quiesced_until.lock().is_some_and(|until| clock::now() < until);
+        if !is_quiesced && self.worker.has_queues(&[table]) {
+            return true;
+        }
+        self.has_holder(|holder| holder == owner) && self.wait_for_queues(&[table]).await
+    }
+
+    /// Waits for tables that restart, as in a rebalancing. Returns whether they are still here.
+    async fn wait_for_queues(&self, tables: &[ObjectId]) -> bool {
+        let deadline = clock::now() + RESTART_WAIT;
+        while let Some(missing) = tables.iter().find(|table| !self.worker.has_queues(&[**table])) {
+            let job = JobId::from(*missing);
+            let place = clock::timeout(RESTART_WAIT, self.meta.dml_node_of(job)).await;
+            let has_left = matches!(place, Some(Ok(Some(node))) if node != self.node);
+            let runs = self
+                .meta
+                .catalog()
+                .jobs
+                .get(&job)
+                .is_some_and(|job| !matches!(job.status, JobStatus::Quarantined { .. }));
+            if has_left || !runs || clock::now() >= deadline {
+                return false;
+            }
+            clock::sleep(RETRY_INTERVAL / 5).await;
+        }
+        true
+    }
+
+    /// Holds new transactions back, and waits a while for the open ones: their locks do not move
+    /// with the tables.
+    pub async fn quiesce(&self) {
+        let deadline = clock::now() + QUIESCE_WAIT;
+        loop {
+            *self.quiesced_until.lock() = Some(clock::now() + MOVE_WAIT);
+            if !self.has_holder(|_| true) || clock::now() >= deadline {
+                return;
+            }
+            clock::sleep(RETRY_INTERVAL / 5).await;
+        }
     }
 
     /// Waits until a write is rolled back or this node has its commit. Returns whether it may have
@@ -281,7 +351,7 @@ impl LockService {
                 .get(table)
                 .is_some_and(|tenure| *tenure != self.worker.write_tenure(*table))
         };
-        if !self.worker.has_queues(&tables) || tables.iter().any(was_away) {
+        if !self.wait_for_queues(&tables).await || tables.iter().any(was_away) {
             return Err(locks_lost());
         }
         let rows = WrittenRows::of(&self.meta.catalog(), &changes);
@@ -295,6 +365,7 @@ impl LockService {
         };
         // The session asks meta for the outcome, which a dropped table no longer has.
         slot.lock().guard = Some(held.writer_locks());
+        held.mark_submitted();
         let (this, places) = (self.clone(), written.clone());
         spawn::task("locks of a write", async move {
             if let Some((job, generation)) = places.jobs.first()

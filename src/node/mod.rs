@@ -2,10 +2,10 @@
 //! peers.
 //!
 //! This file adds the listeners to [`Core`], which assembles the engines. Reading order: `core`;
-//! `startup`, `identity` and `ownership` (who owns the data directory and the object store);
-//! `restore` and `migration`; `compactor` and `backups`; `services`, `dml_router`, `locks`,
-//! `store_service` and `stats` (calls between nodes); `connectors`, `memory`, `retention` and
-//! `system` (background tasks).
+//! `preflight`, `startup`, `identity`, `ownership` and `progress` (who owns the data directory and
+//! the object store); `restore`, `survivor` and `migration`; `compactor`, `backups` and `damage`;
+//! `services`, `dml_router`, `locks`, `store_service` and `stats` (calls between nodes);
+//! `connectors`, `memory`, `retention` and `system` (background tasks).
 
 mod abandoned_writes;
 mod backups;
@@ -13,6 +13,7 @@ mod compactor;
 mod connector_options;
 mod connectors;
 mod core;
+mod damage;
 mod dml_router;
 mod identity;
 mod locks;
@@ -20,12 +21,15 @@ mod memory;
 mod migration;
 mod outage;
 mod ownership;
+mod preflight;
+mod progress;
 mod restore;
 mod retention;
 mod services;
 mod startup;
 mod stats;
 mod store_service;
+mod survivor;
 mod system;
 
 pub use self::core::{Core, Infrastructure};
@@ -106,22 +110,7 @@ impl Node {
         eddyline_session::budget::set_process_limit(config.memory_limit_bytes as usize);
         eddyline_udf::set_python_interpreter(&config.python);
         create_data_dir(&config.data_dir)?;
-        let tls = config.cluster.as_ref().and_then(|cluster| cluster.tls.as_ref());
-        let tls = tls
-            .map(|files| ClusterTls::load(&files.certificate, &files.key, &files.authority))
-            .transpose()
-            .map_err(plain)?;
-        eddyline_objects::raise_open_file_limit();
-        let open = if config.read_only { ObjectStorage::open_to_read } else { ObjectStorage::open };
-        let objects = open(&config.store_url).map_err(plain)?;
-        if !config.read_only {
-            outage::probe(&objects).await?;
-        }
-        if config.restore.is_some() {
-            restore::check_ports(&config)?;
-        }
-        let core =
-            Core::start(&config, Infrastructure::new(objects, RpcTransport::tcp(tls))).await?;
+        let core = Box::pin(start_core(&config)).await?;
         let meta = core.meta.clone();
         let stop = core.stop.clone();
         spawn::task("metrics-upkeep", async move {
@@ -226,6 +215,9 @@ impl Node {
             env!("CARGO_PKG_VERSION"),
             self.config.data_dir.display()
         );
+        if let Some(millis) = self.core.restored_to_ms {
+            println!("  Restored  the commits up to {}", preflight::utc(millis));
+        }
         if self.pgwire.is_some() {
             println!("  Postgres  postgres://root@{pg}/dev");
         }
@@ -247,6 +239,24 @@ impl Node {
         self.http.stop().await;
         self.core.shutdown().await
     }
+}
+
+/// Nothing is written to the object store before the checks have passed.
+async fn start_core(config: &Config) -> Result<Core> {
+    let tls = config.cluster.as_ref().and_then(|cluster| cluster.tls.as_ref());
+    let tls = tls.map(|files| ClusterTls::load(&files.certificate, &files.key, &files.authority));
+    let transport = RpcTransport::tcp(tls.transpose().map_err(plain)?);
+    eddyline_objects::raise_open_file_limit();
+    let mut objects = ObjectStorage::open_to_read(&config.store_url).map_err(plain)?;
+    if !config.read_only {
+        preflight::check(config, &objects, &transport).await.map_err(plain)?;
+        objects = ObjectStorage::open(&config.store_url).map_err(plain)?;
+        outage::probe(&objects).await?;
+    }
+    if config.restore.is_some() || config.cluster.as_ref().is_some_and(|c| c.force_new_cluster) {
+        restore::check_ports(config)?;
+    }
+    Core::start_checked(config, Infrastructure::new(objects, transport)).await
 }
 
 /// An error as one line for the user.

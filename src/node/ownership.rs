@@ -5,21 +5,22 @@
 //! successor deletes its predecessor's mark or start before it reads a backup or writes a file; the
 //! predecessor checks both before it deletes files, and exits when they are replaced.
 
+use super::preflight::{self, refused};
+use super::progress;
 use super::restore::{check_backup, restore, warn_if_ignored};
 use crate::config::Config;
 use eddyline_env::{clock, random};
 use eddyline_objects::ObjectStorage;
+use eddyline_protocol::fence::OWNER_FOLDER;
 use eddyline_protocol::fence::SST_FOLDER;
 use eddyline_raft_meta::MetaHandle;
+use eddyline_raft_meta::state::MetaState;
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The folder of the mark: an object with the owner's name.
-const OWNER_FOLDER: &str = "cluster/";
 /// The folder of starts: an object with the number of the owner's newest one.
 const STARTS_FOLDER: &str = "starts/";
 /// In a data directory that was refused as an old copy: the number of that start.
@@ -33,7 +34,7 @@ fn object(folder: &str, number: u64) -> String {
     format!("{folder}{number:016x}")
 }
 
-async fn numbers(objects: &ObjectStorage, folder: &str) -> Result<Vec<u64>> {
+pub(super) async fn numbers(objects: &ObjectStorage, folder: &str) -> Result<Vec<u64>> {
     let listed = objects.list(folder).await?;
     Ok(listed
         .iter()
@@ -43,7 +44,7 @@ async fn numbers(objects: &ObjectStorage, folder: &str) -> Result<Vec<u64>> {
 
 /// Writes `number`, then deletes `earlier`. Those are listed before the write, so a delayed caller
 /// never deletes a successor's object.
-async fn replace(
+pub(super) async fn replace(
     objects: &ObjectStorage,
     folder: &str,
     number: u64,
@@ -71,10 +72,6 @@ pub(super) async fn with_retries<T, F: Future<Output = Result<T>>>(
     step().await
 }
 
-fn refused(message: &str) -> Error {
-    Error::user(SqlState::OBJECT_IN_USE, message)
-}
-
 fn foreign() -> Error {
     refused("the object store belongs to another database").with_hint(
         "Use that database's data directory, --restore latest if it is lost, or an empty object \
@@ -85,6 +82,14 @@ fn foreign() -> Error {
 /// The owners that have marked a store: one, or none.
 pub(super) async fn marks(objects: &ObjectStorage) -> Result<Vec<u64>> {
     with_retries(|| numbers(objects, OWNER_FOLDER)).await
+}
+
+pub(super) fn mark_name(owner: u64) -> String {
+    object(OWNER_FOLDER, owner)
+}
+
+pub(super) async fn has_mark(objects: &ObjectStorage, owner: u64) -> Result<bool> {
+    Ok(objects.stat(&mark_name(owner)).await?.is_some())
 }
 
 /// Marks a store in place of `predecessors`.
@@ -107,6 +112,16 @@ pub(super) async fn last_start(objects: &ObjectStorage) -> Result<u64> {
     Ok(with_retries(|| numbers(objects, STARTS_FOLDER)).await?.into_iter().max().unwrap_or(0))
 }
 
+/// Has a cluster's log name its store, once a rolling upgrade allows that.
+pub(super) async fn name_store(meta: MetaHandle, name: String) {
+    while meta.state().store.name.is_empty() {
+        if let Err(error) = meta.name_store(&name).await {
+            tracing::debug!(%error, "could not record the object store's name; retrying");
+        }
+        clock::sleep(CHECK_INTERVAL).await;
+    }
+}
+
 #[derive(Clone)]
 enum OwnershipStatus {
     /// The store has been unavailable since the start.
@@ -120,7 +135,7 @@ pub(super) struct StoreOwnership {
     objects: ObjectStorage,
     meta: MetaHandle,
     /// Set only for a standalone server.
-    data_dir: Option<PathBuf>,
+    config: Option<Config>,
     /// This process has tried to record its start: finding that number later means that only the
     /// reply was lost.
     has_tried: AtomicBool,
@@ -131,14 +146,14 @@ impl StoreOwnership {
     fn new(
         objects: &ObjectStorage,
         meta: &MetaHandle,
-        data_dir: Option<PathBuf>,
+        config: Option<Config>,
         status: OwnershipStatus,
     ) -> Arc<Self> {
         let (has_tried, status) = (AtomicBool::new(false), watch::channel(status).0);
         Arc::new(StoreOwnership {
             objects: objects.clone(),
             meta: meta.clone(),
-            data_dir,
+            config,
             has_tried,
             status,
         })
@@ -167,12 +182,11 @@ impl StoreOwnership {
                 return Err(refused("a backup can be restored into an empty data directory only"));
             }
             check_backup(objects, name, config).await?;
-            restore(objects, meta, name, random::next_u64().max(1), Vec::new()).await?;
+            restore(config, objects, meta, name, random::next_u64().max(1), Vec::new()).await?;
         } else {
             warn_if_ignored(config);
         }
-        let this =
-            Self::new(objects, meta, Some(config.data_dir.clone()), OwnershipStatus::Unknown);
+        let this = Self::new(objects, meta, Some(config.clone()), OwnershipStatus::Unknown);
         match this.try_claim().await {
             Err(error) if error.kind() != ErrorKind::Unavailable => Err(error),
             _ => Ok(this),
@@ -180,7 +194,16 @@ impl StoreOwnership {
     }
 
     async fn try_claim(&self) -> Result<()> {
-        let StoreOwnership { objects, meta, .. } = self;
+        let StoreOwnership { objects, meta, config: Some(config), .. } = self else {
+            return Ok(());
+        };
+        let state = meta.state();
+        if state.cluster != 0 {
+            // The store may have been unavailable for the checks at the start.
+            preflight::check_store(config, objects, &state, || Ok(MetaState::clone(&state)))
+                .await?;
+            progress::check(config, objects, &state).await?;
+        }
         // Listed before the mark is checked, so none of them is a successor's.
         let starts = numbers(objects, STARTS_FOLDER).await?;
         let marked = numbers(objects, OWNER_FOLDER).await?;
@@ -199,6 +222,9 @@ impl StoreOwnership {
         self.refuse_old_copy(&starts)?;
         self.has_tried.store(true, Ordering::Relaxed);
         replace(objects, STARTS_FOLDER, meta.leads(), &starts).await?;
+        if state.store.name != config.store_name() {
+            meta.name_store(&config.store_name()).await?;
+        }
         self.status.send_replace(OwnershipStatus::Held);
         Ok(())
     }
@@ -206,7 +232,8 @@ impl StoreOwnership {
     /// Every attempt to start counts in the log, so a refused copy remembers its number: restarts
     /// must not make it the newest.
     fn refuse_old_copy(&self, starts: &[u64]) -> Result<()> {
-        let Some(file) = self.data_dir.as_ref().map(|dir| dir.join(REFUSED_START)) else {
+        let Some(file) = self.config.as_ref().map(|config| config.data_dir.join(REFUSED_START))
+        else {
             return Ok(());
         };
         let remembered: Option<u64> =
@@ -235,7 +262,7 @@ impl StoreOwnership {
 
     /// Asks the store whether it is still ours. An error of kind `Unavailable` leaves that open.
     pub(super) async fn verify(&self) -> Result<()> {
-        let start = self.data_dir.as_ref().map(|_| (STARTS_FOLDER, self.meta.leads()));
+        let start = self.config.as_ref().map(|_| (STARTS_FOLDER, self.meta.leads()));
         for (folder, own) in [(OWNER_FOLDER, self.meta.cluster())].into_iter().chain(start) {
             if self.objects.stat(&object(folder, own)).await?.is_some() {
                 continue;

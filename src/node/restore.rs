@@ -1,7 +1,9 @@
 //! Restores a backup. The takeover ends a server that still runs, so mistakes are looked for before
 //! it.
 
+use super::ownership::marks;
 use super::ownership::{last_start, take_over, with_retries};
+use super::preflight::utc;
 use crate::config::Config;
 use anyhow::Context;
 use eddyline_actors::sink_log_end;
@@ -14,8 +16,9 @@ use eddyline_protocol::timeline::TimelineFork;
 use eddyline_protocol::{Catalog, codec};
 use eddyline_raft_meta::MetaHandle;
 use eddyline_raft_meta::state::MetaState;
+use eddyline_raft_meta::store_record::StoreRecord;
 use eddyline_store::{Store, StoreConfig, backup};
-use eddyline_types::{Epoch, Error, ObjectId, Result, SqlState};
+use eddyline_types::{Error, ObjectId, Result, SqlState};
 use std::sync::Arc;
 
 /// Well above the number of starts that the previous owner may be about to record.
@@ -40,6 +43,19 @@ pub(super) async fn check_backup(
     let (state, _) = read_backup(objects, target).await?;
     config.tls.clone().map(ServerTls::load).transpose()?;
     config.secret_key.as_ref().map_or(Ok(()), |key| vault_for(&state.catalog, key).map(drop))
+}
+
+/// Before a restore into a store that has no database, copies the backups of `backup_url` into it.
+pub(super) async fn import(config: &Config, url: &str, objects: &ObjectStorage) -> Result<()> {
+    let is_first = config.cluster.as_ref().is_none_or(|c| c.meta.first() == Some(&c.advertise));
+    let Some(target) = config.restore.as_ref().filter(|_| is_first && !config.read_only) else {
+        return Ok(());
+    };
+    if !marks(objects).await?.is_empty() {
+        return Ok(());
+    }
+    tracing::info!("copying the backups from backup_url");
+    backup::import(&ObjectStorage::open_to_read(url)?, objects, target).await
 }
 
 /// Checks that the node's ports are free.
@@ -85,6 +101,7 @@ pub(super) fn warn_if_ignored(config: &Config) {
 /// Takes over the store and continues from a backup. Until the takeover the previous owner may
 /// change backups, so it is read afterwards.
 pub(super) async fn restore(
+    config: &Config,
     objects: &ObjectStorage,
     meta: &MetaHandle,
     target: &str,
@@ -94,10 +111,19 @@ pub(super) async fn restore(
     take_over(objects, owner).await?;
     let (mut state, backup_ms) = read_backup(objects, target).await?;
     state.leads = state.leads.max(last_start(objects).await? + SKIPPED_STARTS);
-    state.reserved = state.reserved.max(Epoch::from_millis(clock::unix_millis()));
+    state.reserved = state.reserved.max(state.reserved.at_millis(clock::unix_millis()));
     let fork = with_retries(|| fork_of(objects, &state, backup_ms)).await?;
     Arc::make_mut(&mut state.catalog).forks.push(Arc::new(fork));
-    meta.restore(&state, owner, key).await
+    let listed = with_retries(|| backup::list(objects)).await?;
+    let backups = listed
+        .into_iter()
+        .filter(|backup| !backup.is_automatic)
+        .map(|backup| backup.name)
+        .collect();
+    state.store = StoreRecord { name: config.store_name(), backups, origin: state.origin() };
+    meta.restore(&state, owner, key).await?;
+    tracing::info!("restored the commits up to {}", utc(backup_ms));
+    Ok(())
 }
 
 async fn fork_of(

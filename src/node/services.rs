@@ -1,6 +1,7 @@
 //! A node's RPC handlers, and its connections to other nodes.
 
 use super::connector_options::AppliedOptions;
+use super::locks::QUIESCE;
 use super::locks::{LOCKS, LockService};
 use super::stats::ComputeStats;
 use super::store_service::{COMPACT, REFILL, STORE_STATS, serve_compaction, serve_refill};
@@ -62,6 +63,13 @@ impl NodeServices {
         let _ = self.store.set(store);
     }
 
+    /// See [`LockService::quiesce`].
+    pub async fn quiesce(&self) {
+        if let Some(locks) = self.locks.get() {
+            locks.quiesce().await;
+        }
+    }
+
     fn store(&self) -> Result<&Store> {
         self.store.get().ok_or_else(|| Error::unavailable("this node is starting"))
     }
@@ -91,6 +99,10 @@ impl RpcHandler for NodeServices {
                     ));
                 }
                 return Ok(codec::encode(&worker.write(changes).await?)?.into());
+            }
+            if method == QUIESCE {
+                self.quiesce().await;
+                return Ok(Bytes::new());
             }
             if method == REFILL {
                 return serve_refill(self.store()?, &payload).await;

@@ -6,11 +6,13 @@ use super::ownership::StoreOwnership;
 use super::restore::{read_backup, vault_for};
 use super::services::{NodeServices, PeerPool};
 use super::{Infrastructure, migration, plain};
+use super::{preflight, restore, survivor};
 use crate::config::{ClusterConfig, Config};
 use anyhow::{Result, ensure};
 use eddyline_connect::SecretVault;
 use eddyline_env::clock;
 use eddyline_protocol::node::{NodeInfo, NodeRole};
+use eddyline_raft_meta::RaftSettings;
 use eddyline_raft_meta::cluster::leader::LeaderClient;
 use eddyline_raft_meta::{ClusterMembership, CoordinatorConfig, MetaConfig, MetaHandle};
 use eddyline_rpc::{Hello, LocalEndpoint, RpcServer};
@@ -43,11 +45,19 @@ pub(super) struct ClusterConnections {
 
 impl NodeContext {
     pub(super) async fn open(config: &Config, infrastructure: &Infrastructure) -> Result<Self> {
+        if let Some(url) = &config.backup_url {
+            restore::import(config, url, &infrastructure.objects).await.map_err(plain)?;
+        }
+        let restoring = survivor::prepare(config, infrastructure).await?;
+        let config = restoring.as_ref().unwrap_or(config);
         if let Some(cluster) = &config.cluster {
-            return Self::join(config, cluster, infrastructure).await;
+            let context = Self::join(config, cluster, infrastructure).await?;
+            return survivor::finish(config).map(|()| context);
         }
         if let Some(backup) = config.restore.as_ref().filter(|_| config.read_only) {
-            let (state, _) = read_backup(&infrastructure.objects, backup).await.map_err(plain)?;
+            let (state, backup_ms) =
+                read_backup(&infrastructure.objects, backup).await.map_err(plain)?;
+            tracing::info!("opened a backup with the commits up to {}", preflight::utc(backup_ms));
             let meta = MetaHandle::open_backup(&config.data_dir, meta_config(config), state)
                 .map_err(plain)?;
             let ownership = StoreOwnership::unclaimed(&infrastructure.objects, &meta);
@@ -81,18 +91,9 @@ impl NodeContext {
         cluster: &ClusterConfig,
         infrastructure: &Infrastructure,
     ) -> Result<Self> {
-        let Infrastructure { objects, transport, .. } = infrastructure;
-        let info = NodeInfo {
-            address: cluster.advertise.clone(),
-            roles: cluster.roles.clone(),
-            version: env!("CARGO_PKG_VERSION").into(),
-            started_ms: clock::unix_millis(),
-            is_drained: false,
-            client_address: cluster
-                .roles
-                .contains(&NodeRole::Frontend)
-                .then(|| config.pg_listen.to_string()),
-        };
+        let objects = &infrastructure.objects;
+        let transport = &infrastructure.transport.clone().with_node_timeout(cluster.node_timeout);
+        let info = node_info(config, cluster);
         let mut identity =
             NodeIdentity::find(config, objects, cluster, transport, &info, JOIN_WAIT).await?;
         let local = LocalEndpoint::new(
@@ -121,10 +122,10 @@ impl NodeContext {
             .await
             .map_err(plain)?;
         tokio::select! {
-            established = identity.establish(&meta, &leader, objects, info, JOIN_WAIT) => established?,
+            established = identity.establish(config, &meta, &leader, objects, info, JOIN_WAIT) => established?,
             error = meta.wait_halted() => return Err(plain(error)),
         }
-        meta.wait_known(JOIN_WAIT).await.map_err(plain)?;
+        meta.wait_caught_up(&leader, JOIN_WAIT).await.map_err(plain)?;
         meta.wait_for_earlier_upgrade(JOIN_WAIT).await.map_err(plain)?;
         if let Some(member) = member {
             member.wait_voter().await;
@@ -149,21 +150,33 @@ impl NodeContext {
 }
 
 /// The key of the secrets is the setting, else the cluster's, else a file in the data directory.
+/// Every meta node has that file, so that a restore finds the key on whichever is left.
 fn open_vault(config: &Config, meta: &MetaHandle) -> Result<Arc<SecretVault>> {
-    let Some(key) = &config.secret_key else {
-        let vault = if meta.is_standalone() {
-            SecretVault::open(&config.data_dir.join("secret.key"))
-        } else {
-            SecretVault::of_key(&meta.key())
-        };
-        return Ok(Arc::new(vault.map_err(plain)?));
+    let file = config.data_dir.join("secret.key");
+    let is_member = config.cluster.as_ref().is_some_and(|c| c.roles.contains(&NodeRole::Meta));
+    let vault = match &config.secret_key {
+        Some(key) => {
+            ensure!(
+                meta.is_standalone() || meta.key() == *key,
+                "secret_key is not the key that the cluster was created with; to change it, restore a \
+                 backup into empty data directories"
+            );
+            vault_for(&meta.catalog(), key)
+        }
+        None if meta.is_standalone() => SecretVault::open(&file),
+        None if is_member => SecretVault::keep_key(&file, &meta.key())
+            .and_then(|()| SecretVault::of_key(&meta.key())),
+        None => SecretVault::of_key(&meta.key()),
     };
-    ensure!(
-        meta.is_standalone() || meta.key() == *key,
-        "secret_key is not the key that the cluster was created with; to change it, restore a \
-         backup into empty data directories"
-    );
-    Ok(Arc::new(vault_for(&meta.catalog(), key).map_err(plain)?))
+    let vault = vault.map_err(plain)?;
+    for (name, _) in meta.catalog().secrets.iter().filter(|(_, secret)| !vault.can_decrypt(secret))
+    {
+        tracing::warn!(
+            secret = name,
+            "a secret was encrypted with another key; restore with that secret_key, or run ALTER SECRET"
+        );
+    }
+    Ok(Arc::new(vault))
 }
 
 fn meta_config(config: &Config) -> MetaConfig {
@@ -174,10 +187,24 @@ fn meta_config(config: &Config) -> MetaConfig {
         ..CoordinatorConfig::default()
     };
     let epochs_tell_time = !config.time_travel_retention.is_zero();
-    MetaConfig {
-        coordinator,
-        parallelism: config.parallelism,
-        epochs_tell_time,
-        ..MetaConfig::default()
+    let mut raft = RaftSettings::default();
+    if let Some(cluster) = &config.cluster {
+        raft.election_timeout = cluster.election_timeout;
+        raft.transport = raft.transport.with_node_timeout(cluster.node_timeout);
+    }
+    MetaConfig { coordinator, raft, parallelism: config.parallelism, epochs_tell_time }
+}
+
+fn node_info(config: &Config, cluster: &ClusterConfig) -> NodeInfo {
+    NodeInfo {
+        address: cluster.advertise.clone(),
+        roles: cluster.roles.clone(),
+        version: env!("CARGO_PKG_VERSION").into(),
+        started_ms: clock::unix_millis(),
+        is_drained: false,
+        client_address: cluster
+            .roles
+            .contains(&NodeRole::Frontend)
+            .then(|| config.pg_listen.to_string()),
     }
 }

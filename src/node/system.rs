@@ -3,6 +3,7 @@
 //! Catalog tables are read synchronously but meta responds asynchronously, so a task refreshes a
 //! cache every second. A query fetches shard statistics itself.
 
+use super::preflight::utc;
 use super::services::PeerPool;
 use super::stats::ComputeStats;
 use super::store_service::StorePool;
@@ -12,6 +13,7 @@ use eddyline_env::{clock, spawn};
 use eddyline_protocol::control::StatsByJob;
 use eddyline_protocol::node::{NodeInfo, NodeRole};
 use eddyline_protocol::{BarrierKind, StoreVersion};
+use eddyline_raft_meta::epochs;
 use eddyline_raft_meta::{BarrierRecord, MetaHandle, MetaStatus};
 use eddyline_store::StoreStats;
 use eddyline_store::backup::{self, BackupInfo};
@@ -141,12 +143,19 @@ async fn refresh(
     cache: Arc<Mutex<StatusCache>>,
     stop: CancellationToken,
 ) {
+    let mut resets = meta.catalog().clock_resets.len();
     loop {
+        if std::mem::replace(&mut resets, meta.catalog().clock_resets.len()) != resets {
+            clock::accept_jump();
+        }
+        // The guard times a jump from when it first sees it.
+        clock::trusted_millis();
         fetch_stats(&meta, others.as_deref(), &cache).await;
         let (status, barriers) = (meta.status().await, meta.barriers().await);
         {
             let mut cache = cache.lock().unwrap_or_else(PoisonError::into_inner);
-            cache.status_ms = if status.is_ok() { clock::unix_millis() } else { cache.status_ms };
+            cache.status_ms =
+                if status.is_ok() { clock::trusted_millis() } else { cache.status_ms };
             cache.status = status.ok();
             cache.barriers = barriers.unwrap_or_default();
         }
@@ -247,8 +256,28 @@ impl SystemState for NodeSystemState {
     }
 
     fn meta_lost_at(&self) -> Option<u64> {
-        Some(self.with(|cache| cache.status_ms).max(self.started_ms))
-            .filter(|last| last + UNREACHABLE_AFTER_MS < clock::unix_millis())
+        let last_ms = self.with(|cache| cache.status_ms).max(self.started_ms);
+        (last_ms + UNREACHABLE_AFTER_MS < clock::trusted_millis()).then_some(last_ms)
+    }
+
+    fn clock_fault(&self) -> Option<String> {
+        let wall_ms = clock::unix_millis();
+        let trusted_ms = clock::trusted_millis();
+        let reserved = self.meta.state().reserved;
+        if wall_ms.abs_diff(trusted_ms) > clock::JUMP_TOLERANCE_MS {
+            return Some(format!(
+                "the clock has jumped from {} to {}",
+                utc(trusted_ms),
+                utc(wall_ms)
+            ));
+        }
+        epochs::is_ahead(reserved, wall_ms).then(|| {
+            format!(
+                "the clock says {}, but the meta log has reached {}",
+                utc(wall_ms),
+                utc(reserved.millis())
+            )
+        })
     }
 
     fn domains(&self) -> Vec<DomainRow> {

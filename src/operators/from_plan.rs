@@ -35,6 +35,7 @@ use eddyline_protocol::{
 use eddyline_types::{Error, OperatorId, Result, ShardId, TableId, vnode};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 /// The shard that an operator is built for.
 pub struct ShardSpec<'a> {
@@ -59,6 +60,10 @@ pub struct ShardSpec<'a> {
     pub segment_bytes: u64,
     /// Where a vector index offers its graphs to this node's searches.
     pub shared_segments: &'a crate::SharedSegments,
+    /// No stored row has this ID or a higher one.
+    pub first_row_id: u64,
+    /// Is kept above every row ID that is given out.
+    pub next_row_id: &'a Arc<AtomicU64>,
 }
 
 impl ShardSpec<'_> {
@@ -140,7 +145,9 @@ pub fn chain_operator(
     let output = &node.schema;
     let tables = |id| spec.table(id);
     let operator: Box<dyn Operator> = match &node.kind {
-        OperatorKind::RowId => Box::new(spec.row_id_generator(output)),
+        OperatorKind::RowId => Box::new(
+            spec.row_id_generator(output).counting(spec.first_row_id, spec.next_row_id.clone()),
+        ),
         OperatorKind::Filter { predicate } => Box::new(
             FilterOperator::new(predicate, input)?.checking_only_puts(spec.reads_changes_by_key()),
         ),
@@ -200,7 +207,7 @@ impl ShardSpec<'_> {
                 Box::new(
                     OverwriteMaterializer::new(table)?
                         .completing(partial)
-                        .with_row_ids(has_row_ids),
+                        .with_row_ids(has_row_ids.then_some(self.first_row_id)),
                 )
             }
             MaterializeMode::KeepFirst => {

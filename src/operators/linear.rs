@@ -9,8 +9,9 @@ use eddyline_expr::memory::BatchSplitter;
 use eddyline_protocol::RowAction;
 use eddyline_protocol::catalog::ROW_ID;
 use eddyline_protocol::{Barrier, Expr};
-use eddyline_types::{Chunk, Epoch, Error, Result};
+use eddyline_types::{Chunk, Error, Result};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Emits the pending chunk of an operator that buffers at most one.
 pub(super) fn emit_pending(pending: &mut Option<Chunk>) -> OperatorStep {
@@ -168,18 +169,19 @@ impl Operator for ProjectOperator {
     }
 }
 
-/// Bits of an id below the epoch's milliseconds: no shard takes 4 million rows a millisecond.
-const BITS_PER_MILLI: u32 = 22;
-
 /// Adds a column of unique ids to append-only rows.
 ///
-/// Shard `i` of `n` takes every n-th number, starting from the time of its first barrier. Epochs
-/// are monotonic, so a restarted shard starts above all earlier IDs and no counter is stored.
+/// Shard `i` of `n` takes every n-th number. The counter in the meta log makes them unique. They
+/// also start above [`eddyline_types::Epoch::row_id`], and so above those of earlier releases and of a timeline
+/// that a restore has discarded.
 pub struct RowIdGenerator {
     schema: SchemaRef,
     /// Position of the ID column.
     position: usize,
+    first: u64,
     next: Option<u64>,
+    /// Shared by the generators of a node.
+    next_of_all: Arc<AtomicU64>,
     shard: u32,
     shards: u32,
     pending: Option<Chunk>,
@@ -190,11 +192,21 @@ impl RowIdGenerator {
     /// table was altered.
     pub fn new(output: SchemaRef, shard: u32, shards: u32) -> Self {
         let position = output.index_of(ROW_ID).unwrap_or(output.fields().len().saturating_sub(1));
-        RowIdGenerator { schema: output, position, next: None, shard, shards, pending: None }
+        RowIdGenerator {
+            schema: output,
+            position,
+            first: 0,
+            next_of_all: Arc::default(),
+            next: None,
+            shard,
+            shards,
+            pending: None,
+        }
     }
 
-    pub(crate) fn first_id(epoch: Epoch) -> u64 {
-        epoch.millis() << BITS_PER_MILLI | (epoch.0 & 0xffff) << (BITS_PER_MILLI - 16)
+    /// Starts at `first` or above, and keeps `next_of_all` above its IDs.
+    pub(crate) fn counting(self, first: u64, next_of_all: Arc<AtomicU64>) -> Self {
+        RowIdGenerator { first, next_of_all, ..self }
     }
 }
 
@@ -215,6 +227,7 @@ impl Operator for RowIdGenerator {
         let ids =
             Int64Array::from_iter_values((0..rows).map(|i| next.wrapping_add(i * stride) as i64));
         *next = next.wrapping_add(rows * stride);
+        self.next_of_all.fetch_max(*next, Ordering::Relaxed);
         let mut columns = chunk.batch().columns().to_vec();
         columns.insert(self.position.min(columns.len()), Arc::new(ids));
         self.pending = Some(chunk.with_columns(self.schema.clone(), columns)?);
@@ -231,8 +244,8 @@ impl Operator for RowIdGenerator {
 
     fn barrier(&mut self, barrier: &Barrier, _cx: &mut OpContext) -> Result<()> {
         if self.next.is_none() {
-            let first = Self::first_id(barrier.epoch);
-            self.next = Some(first - first % u64::from(self.shards) + u64::from(self.shard));
+            let first = self.first.max(barrier.epoch.row_id());
+            self.next = Some(first.next_multiple_of(self.shards.into()) + u64::from(self.shard));
         }
         Ok(())
     }

@@ -352,6 +352,12 @@ pub struct Catalog {
     pub failed_jobs: BTreeMap<ObjectId, Arc<crate::backfill::FailedJob>>,
     #[serde(deserialize_with = "crate::codec::since::<19, _, _>")]
     pub faults: BTreeMap<ObjectId, crate::fault::RelationFault>,
+    /// The epoch of each ALTER SYSTEM RESET CLOCK.
+    #[serde(
+        deserialize_with = "crate::codec::since::<27, _, _>",
+        serialize_with = "crate::codec::added_in::<27, _, _>"
+    )]
+    pub clock_resets: Vec<eddyline_types::Epoch>,
 }
 
 impl Catalog {

@@ -78,6 +78,11 @@ struct EncodedChanges {
     watermark: crate::watermark::WatermarkEffect,
     #[serde(deserialize_with = "crate::codec::since::<17, _, _>")]
     warnings: Vec<crate::ErrorRecord>,
+    #[serde(
+        deserialize_with = "crate::codec::since::<27, _, _>",
+        serialize_with = "crate::codec::added_in::<27, _, _>"
+    )]
+    advisory_locks: Vec<u64>,
 }
 
 /// Bytes of the changes of a statement or transaction.
@@ -98,6 +103,7 @@ pub fn encode_changes(changes: &[(ObjectId, DmlChanges)]) -> Result<Vec<u8>> {
                 generation: c.generation,
                 watermark: c.watermark.clone(),
                 warnings: c.warnings.clone(),
+                advisory_locks: c.advisory_locks.clone(),
             },
         ))
     });
@@ -116,6 +122,7 @@ pub fn decode_changes(bytes: &[u8]) -> Result<Vec<(ObjectId, DmlChanges)>> {
             generation: parts.generation,
             watermark: parts.watermark,
             warnings: parts.warnings,
+            advisory_locks: parts.advisory_locks,
         })
     };
     parts.into_iter().map(|(id, parts)| Ok((id, whole(parts)?))).collect()

@@ -58,6 +58,13 @@ pub struct BuildRequest {
     pub places: ShardPlacement,
     /// State is in this version of the store and later ones.
     pub version: u64,
+    /// No stored row has this ID or a higher one. 0 during a rolling upgrade, when the node
+    /// must not reserve any.
+    #[serde(
+        deserialize_with = "crate::codec::since::<27, _, _>",
+        serialize_with = "crate::codec::added_in::<27, _, _>"
+    )]
+    pub first_row_id: u64,
 }
 
 /// A job to be built, with where its state is.
@@ -154,6 +161,21 @@ pub enum ExecutorEvent {
         /// Whether that barrier should be a checkpoint.
         needs_checkpoint: bool,
     },
+    /// An epoch of a table may be committed only while these advisory locks are held. Sent before
+    /// its `Collected`.
+    Conditions {
+        /// Echo of the inject call.
+        attempt: u64,
+        job: JobId,
+        epoch: Epoch,
+        #[serde(serialize_with = "crate::codec::needs::<27, _, _>")]
+        advisory_locks: Vec<u64>,
+    },
+    /// Rows may have IDs below this one. Sent before their `Collected`.
+    RowIds {
+        #[serde(serialize_with = "crate::codec::needs::<27, _, _>")]
+        below: u64,
+    },
 }
 
 /// The node's actors, as meta sees them.
@@ -187,6 +209,11 @@ pub trait DmlSink: Send + Sync + 'static {
     /// Waits until no write whose future was dropped can still enter an epoch. A write within the
     /// process ends with its future.
     fn wait_for_abandoned_writes(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::ready(()))
+    }
+
+    /// Lets the transactions that hold locks on a node end, before it is drained.
+    fn quiesce(&self, _node: NodeId) -> BoxFuture<'_, ()> {
         Box::pin(std::future::ready(()))
     }
 
@@ -299,6 +326,8 @@ pub struct DmlChanges {
     /// Nobody waits for them to be durable. Not sent between nodes: in a cluster, only durable rows
     /// are visible.
     pub is_asynchronous: bool,
+    /// The advisory locks that must be held when they are committed.
+    pub advisory_locks: Vec<u64>,
 }
 
 impl DmlChanges {

@@ -1,4 +1,4 @@
-//! Why a CDC table or a sink differs from its external counterpart. Faults are in the catalog, so
+//! Why a relation differs from its input or its external counterpart. Faults are in the catalog, so
 //! that every query can warn of them.
 
 use crate::catalog::BoundInput;
@@ -24,10 +24,20 @@ pub enum RelationFault {
     /// The sink's target does not have what the sink has delivered. This lasts until the sink is
     /// replaced.
     Diverged(String),
+    /// Its rows may differ from its query's until it is replaced.
+    NeedsRebuild(#[serde(serialize_with = "crate::codec::needs::<27, _, _>")] RebuildReason),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RebuildReason {
+    /// A table that it reads has lost rows to a damaged file.
+    SalvagedInput,
+    /// It has run with a clock that was ahead.
+    WrongClock,
 }
 
 impl Catalog {
-    /// Describes the faults of the CDC tables that some relations get their rows from.
+    /// Describes the faults of some relations, and of those that they get their rows from.
     pub fn upstream_faults(&self, relations: &[ObjectId]) -> Vec<String> {
         if self.faults.is_empty() {
             return Vec::new();
@@ -56,6 +66,13 @@ impl Catalog {
                     )
                 }
                 RelationFault::Diverged(_) => return None,
+                RelationFault::NeedsRebuild(_) => {
+                    return Some(format!(
+                        "{} \"{}\" must be rebuilt (see eddy_catalog.health)",
+                        table.kind().name(),
+                        table.name
+                    ));
+                }
             };
             Some(format!("table \"{}\" {problem} (see eddy_catalog.cdc_tables)", table.name))
         };

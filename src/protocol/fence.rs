@@ -10,6 +10,8 @@ use std::collections::BTreeSet;
 
 /// The folder of all SSTs.
 pub const SST_FOLDER: &str = "sst/";
+/// The folder of a store's mark: an object with its owner's name.
+pub const OWNER_FOLDER: &str = "cluster/";
 
 /// What wrote a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,6 +7,7 @@
 //! in error); [`codec`] and [`chunk_bytes`] (serialization).
 //! This crate does no I/O and knows no planner: scalar expressions are opaque bytes here.
 
+pub mod advisory;
 pub mod backfill;
 pub mod barrier;
 pub mod catalog;
@@ -40,6 +41,7 @@ pub mod role;
 pub mod row_action;
 pub mod sequence;
 pub mod staging;
+pub mod store_change;
 pub mod stored_expr;
 pub mod subscription;
 pub mod table;

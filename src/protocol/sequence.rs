@@ -25,6 +25,12 @@ pub struct Sequence {
     pub is_called: bool,
     /// The table and column that it belongs to: it is dropped with the table.
     pub owner: Option<(ObjectId, String)>,
+    /// Rises with every change but an allocation. Blocks of an earlier version are invalid.
+    #[serde(
+        deserialize_with = "crate::codec::since::<27, _, _>",
+        serialize_with = "crate::codec::added_in::<27, _, _>"
+    )]
+    pub version: u64,
 }
 
 /// An allocated range of values: `first`, `first + increment`, and so on.
@@ -49,6 +55,11 @@ impl Sequence {
         };
         self.is_called = true;
         Some(SequenceAllocation { first, count: count as u64 })
+    }
+
+    /// Makes it the next version of `old`. Nodes of the last release know no versions.
+    pub fn succeed(&mut self, old: &Sequence, catalog: &crate::Catalog) {
+        self.version = old.version + u64::from(!catalog.is_upgrading());
     }
 
     /// As `setval`: the next value is `value` or, if `is_called`, the one after it.
@@ -78,6 +89,7 @@ mod tests {
             next: Some(start),
             is_called: false,
             owner: None,
+            version: 0,
         }
     }
 

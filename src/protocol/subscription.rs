@@ -71,7 +71,7 @@ impl Catalog {
             .map(|(of, _)| (*of, FEED_RETENTION_MS));
         let mut kept: BTreeMap<TableId, Epoch> = BTreeMap::new();
         for (of, retention_ms) in subscriptions.chain(followed) {
-            let oldest = Epoch::from_millis(now_ms.saturating_sub(retention_ms));
+            let oldest = self.epoch_at(now_ms.saturating_sub(retention_ms));
             let replaced = std::iter::successors(self.predecessor(of), |later| {
                 self.predecessor(later.relation.id)
             });

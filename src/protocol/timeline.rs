@@ -23,6 +23,19 @@ pub struct TimelineFork {
 }
 
 impl Catalog {
+    /// Where the present era of epochs began. Times before it name no epoch reliably.
+    pub fn era_start(&self) -> Epoch {
+        let era = self.clock_resets.last().map_or(0, |reset| reset.era());
+        let first = self.clock_resets.iter().find(|reset| era > 0 && reset.era() == era);
+        first.copied().unwrap_or_default()
+    }
+
+    /// The first epoch of a time. For one before the present era, it is no later than that.
+    pub fn epoch_at(&self, millis: u64) -> Epoch {
+        let start = self.era_start();
+        if millis < start.millis() { Epoch::from_millis(millis) } else { start.at_millis(millis) }
+    }
+
     /// Whether a reader at this epoch may have seen commits that a restore has discarded.
     pub fn is_abandoned(&self, table: TableId, epoch: Epoch) -> bool {
         self.forks.iter().any(|fork| {

@@ -116,6 +116,18 @@ pub struct StoreVersion {
     pub memtable: Memtable,
     #[serde(deserialize_with = "crate::codec::since::<18, _, _>")]
     pub vacuum: VacuumProgress,
+    /// The parts of files that cannot be read.
+    #[serde(
+        deserialize_with = "crate::codec::since::<27, _, _>",
+        serialize_with = "crate::codec::added_in::<27, _, _>"
+    )]
+    pub damaged: BTreeSet<(TableId, String)>,
+    /// Damaged tables that compaction is to rewrite without their unreadable rows.
+    #[serde(
+        deserialize_with = "crate::codec::since::<27, _, _>",
+        serialize_with = "crate::codec::added_in::<27, _, _>"
+    )]
+    pub salvaging: BTreeSet<TableId>,
 }
 
 impl SstInfo {
@@ -133,6 +145,13 @@ impl SstInfo {
             bytes: share(self.size_bytes),
             tombstones: share(self.tombstones),
         })
+    }
+
+    /// The file with only some of its tables; `None` if it has none of them.
+    pub fn only(&self, is_kept: impl Fn(TableId) -> bool) -> Option<SstInfo> {
+        let others = self.tables.iter().map(|part| part.table).filter(|table| !is_kept(*table));
+        let mut file = self.clone();
+        file.exclude(&Vec::from_iter(others)).then_some(file)
     }
 
     /// Removes some tables from the file's metadata. Returns whether others are left.
@@ -232,7 +251,40 @@ impl StoreVersion {
                 next.files().flat_map(|f| f.tables.iter().map(|t| t.table)).collect();
             next.dropped.retain(|t| live.contains(t));
         }
+        next.forget_repaired();
         Some(next)
+    }
+
+    /// Records which tables of a file cannot be read.
+    pub fn set_damage(&mut self, object: &str, tables: &[TableId]) {
+        self.id += 1;
+        self.damaged.retain(|(_, known)| known != object);
+        self.damaged.extend(tables.iter().map(|table| (*table, object.to_owned())));
+        self.forget_repaired();
+    }
+
+    /// Gives up the unreadable rows of some tables.
+    pub fn salvage(&mut self, tables: impl Iterator<Item = TableId>) {
+        self.id += 1;
+        self.salvaging.extend(tables);
+        self.forget_repaired();
+    }
+
+    /// The damaged files of a table.
+    pub fn damage_of(&self, table: TableId) -> impl Iterator<Item = &String> {
+        let later = self.damaged.range((table, String::new())..);
+        later.take_while(move |(of, _)| *of == table).map(|(_, object)| object)
+    }
+
+    fn forget_repaired(&mut self) {
+        let mut damaged = std::mem::take(&mut self.damaged);
+        damaged.retain(|(table, object)| {
+            let has_part =
+                |file: &Arc<SstInfo>| file.object == *object && file.part(*table).is_some();
+            self.committed.contains_key(table) && self.files().any(has_part)
+        });
+        self.salvaging.retain(|table| damaged.iter().any(|(of, _)| of == table));
+        self.damaged = damaged;
     }
 
     fn apply_files(&mut self, delta: &VersionDelta) -> Option<()> {

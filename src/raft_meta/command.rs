@@ -96,6 +96,8 @@ pub enum MetaChange {
     EnableCodec(u8),
     /// Replaces what an earlier release stored, in one step, before the coordinator starts.
     Migrate(Box<MetaMigration>),
+    /// Row IDs below this one may have been given out.
+    ReserveRowIds { below: u64 },
 }
 
 impl MetaChange {
@@ -293,6 +295,7 @@ mod kind {
     pub const ADVANCE_FENCE: u32 = 13;
     pub const ENABLE_CODEC: u32 = 14;
     pub const MIGRATE: u32 = 15;
+    pub const RESERVE_ROW_IDS: u32 = 16;
 }
 
 impl MetaCommand {
@@ -341,6 +344,7 @@ fn encode_change(change: &MetaChange) -> Result<EncodedChange> {
         MetaChange::AdvanceFence(fence) => (kind::ADVANCE_FENCE, codec::encode(fence)?),
         MetaChange::EnableCodec(version) => (kind::ENABLE_CODEC, codec::encode(version)?),
         MetaChange::Migrate(migration) => (kind::MIGRATE, codec::encode(migration)?),
+        MetaChange::ReserveRowIds { below } => (kind::RESERVE_ROW_IDS, codec::encode(below)?),
         MetaChange::Lead { node } => (kind::LEAD, codec::encode(node)?),
         MetaChange::ReserveEpochs { upto } => (kind::RESERVE_EPOCHS, codec::encode(upto)?),
     };
@@ -375,6 +379,7 @@ fn decode_change(item: &EncodedChange) -> Result<MetaChange> {
         kind::ADVANCE_FENCE => MetaChange::AdvanceFence(codec::decode(bytes)?),
         kind::ENABLE_CODEC => MetaChange::EnableCodec(codec::decode(bytes)?),
         kind::MIGRATE => MetaChange::Migrate(codec::decode(bytes)?),
+        kind::RESERVE_ROW_IDS => MetaChange::ReserveRowIds { below: codec::decode(bytes)? },
         kind::LEAD => MetaChange::Lead { node: codec::decode(bytes)? },
         kind::RESERVE_EPOCHS => MetaChange::ReserveEpochs { upto: codec::decode(bytes)? },
         other => {

@@ -112,7 +112,7 @@ pub(crate) struct CoordinatorDriver {
 }
 
 pub(crate) fn now() -> ClockReading {
-    ClockReading { mono_us: clock::monotonic_nanos() / 1000, unix_ms: clock::unix_millis() }
+    ClockReading { mono_us: clock::monotonic_nanos() / 1000, unix_ms: clock::trusted_millis() }
 }
 
 impl CoordinatorDriver {
@@ -220,6 +220,9 @@ impl CoordinatorDriver {
                 MetaResponse::Queue(self.coordinator.dml_node_of(job))
             }
             ask => {
+                if matches!(ask, MetaRequest::ResetClock) {
+                    clock::accept_jump();
+                }
                 self.next_ticket += 1;
                 if ask.is_answered() {
                     self.answers.insert(self.next_ticket, answer);

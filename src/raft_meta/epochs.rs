@@ -51,8 +51,18 @@ impl EpochAllocator {
     /// The end of a range worth reserving now, if the present one is about to run out.
     pub fn wanted(&self, now_ms: u64) -> Option<Epoch> {
         let base = self.last.millis().max(now_ms);
-        (self.reserved < Epoch::from_millis(base + LOW_MS))
-            .then(|| Epoch::from_millis(base + AHEAD_MS))
+        (self.reserved < self.last.at_millis(base + LOW_MS))
+            .then(|| self.last.at_millis(base + AHEAD_MS))
+    }
+
+    /// Follows the clock from now on, in a new era if epochs are ahead of it. Returns the epoch at
+    /// which that begins; `None`: no era is left.
+    pub fn reset(&mut self, now_ms: u64) -> Option<Epoch> {
+        if is_ahead(self.reserved, now_ms) {
+            self.last = self.last.next_era(now_ms)?;
+            self.distinct_until_ms = 0;
+        }
+        Some(self.last)
     }
 
     /// A reservation was committed.
@@ -68,6 +78,11 @@ pub(crate) fn ahead(reserved: Epoch, now_ms: u64) -> Duration {
         // The clock stepped back; the wait could be arbitrarily long.
         _ => Duration::ZERO,
     }
+}
+
+/// Whether a reservation is further ahead of a clock than the skew between nodes explains.
+pub fn is_ahead(reserved: Epoch, now_ms: u64) -> bool {
+    reserved.millis() > now_ms + AHEAD_MS + eddyline_env::clock::JUMP_TOLERANCE_MS
 }
 
 #[cfg(test)]

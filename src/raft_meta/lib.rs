@@ -9,6 +9,7 @@
 //! Invariants: plain barriers cost no Raft write; one Raft command packs everything that waits; no
 //! I/O and no clock in a decision; what was acknowledged survives a crash at any moment.
 
+mod advisory;
 mod alter_table;
 pub mod cluster;
 pub mod command;
@@ -28,6 +29,7 @@ mod roles;
 mod shard_tasks;
 pub mod state;
 pub mod status;
+pub mod store_record;
 mod subscriptions;
 #[cfg(test)]
 mod testing;
@@ -39,7 +41,7 @@ pub use coordinator::CoordinatorConfig;
 pub use coordinator::MetaReply;
 pub use driver::VersionSink;
 pub use meta::{ClusterMembership, MetaConfig, MetaHandle};
-pub use raft::{RaftService, RaftSettings};
+pub use raft::{RaftService, RaftSettings, StoredLog};
 pub use request::MetaRequest;
 pub use status::{BarrierRecord, DomainStatus, MetaStatus};
 pub use transactions::{preview_catalog, preview_relation};

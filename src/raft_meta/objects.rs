@@ -115,6 +115,8 @@ impl MetaState {
                 self.set_job_options(jobs, |options| options.sources_paused_until_ms = *until_ms)
             }
             C::SetFailedJob(id, failed) => self.set_failed_job(*id, failed),
+            C::Advisory(change) => self.change_advisory_locks(change),
+            C::Store(change) => Ok(self.change_store(change)),
             C::SetFaults(faults) => self.set_faults(faults),
             C::ExpirePredecessors(now_ms) => Ok(self.expire_predecessors(*now_ms)),
         }

@@ -42,29 +42,23 @@ pub fn attachment(job: &Job) -> Option<BarrierMutation> {
 ///
 /// Shards are spread starting at the least loaded node. A fragment that reads another's table is
 /// colocated with it, because it reads rows that are not uploaded yet. All DML queues are on one
-/// node, so that a transaction's changes share an epoch.
+/// node, so that a transaction's changes share an epoch. They stay on `queue_node`, which has the
+/// locks of open transactions, while it is usable.
 pub fn place(
     catalog: &Catalog,
     jobs: &[BuildJob],
     running: &ShardPlacement,
     load: &BTreeMap<NodeId, usize>,
     nodes: &BTreeSet<NodeId>,
+    queue_node: Option<NodeId>,
 ) -> ShardPlacement {
     let mut load: BTreeMap<NodeId, usize> =
         nodes.iter().map(|node| (*node, load.get(node).copied().unwrap_or(0))).collect();
     let mut places = ShardPlacement::new();
     let Some(first) = nodes.first().copied() else { return places };
-    let queues = catalog
-        .jobs
-        .values()
-        .flat_map(|j| &j.graph.fragments)
-        .filter(|f| matches!(f.head, FragmentHead::Dml { .. }));
     let entry = std::cell::LazyCell::new(|| {
-        queues
-            .filter_map(|f| running.get(&f.id))
-            .flatten()
-            .copied()
-            .find(|n| nodes.contains(n))
+        running_queue_node(catalog, running, nodes)
+            .or(queue_node.filter(|node| nodes.contains(node)))
             .unwrap_or(first)
     });
     for BuildJob { job, .. } in jobs {
@@ -132,6 +126,16 @@ pub fn place(
     places
 }
 
+fn running_queue_node(
+    catalog: &Catalog,
+    running: &ShardPlacement,
+    nodes: &BTreeSet<NodeId>,
+) -> Option<NodeId> {
+    let fragments = catalog.jobs.values().flat_map(|job| &job.graph.fragments);
+    let queues = fragments.filter(|fragment| matches!(fragment.head, FragmentHead::Dml { .. }));
+    queues.filter_map(|queue| running.get(&queue.id)).flatten().copied().find(|n| nodes.contains(n))
+}
+
 /// The nodes with shards of a job, and those with upstream shards, which need routes to it.
 pub fn hosts(job: &Job, places: &ShardPlacement) -> BTreeSet<NodeId> {
     let fragments =
@@ -150,7 +154,8 @@ pub fn would_improve(
         jobs.iter().flat_map(|j| &j.job.graph.fragments).map(|f| f.id).collect();
     let mut others = running.clone();
     others.retain(|fragment, _| !own.contains(fragment));
-    let mut anew = place(catalog, jobs, &others, &load(&others), nodes);
+    let queue_node = running_queue_node(catalog, running, nodes);
+    let mut anew = place(catalog, jobs, &others, &load(&others), nodes, queue_node);
     anew.extend(others);
     cost(&anew, nodes) < cost(running, nodes)
 }

@@ -90,6 +90,9 @@ pub enum MetaRequest {
     Vacuum,
     /// Shows that the session behind a gate is alive. Needs codec version 19.
     ExtendGate { token: u64 },
+    /// Makes epochs follow the leader's wall clock, also backwards.
+    #[serde(serialize_with = "eddyline_protocol::codec::variant::<27, _>")]
+    ResetClock,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -129,6 +132,7 @@ impl MetaRequest {
             | MetaRequest::Promote { .. }
             | MetaRequest::Recover
             | MetaRequest::Vacuum
+            | MetaRequest::ResetClock
             | MetaRequest::ExtendGate { .. }
             | MetaRequest::Barriers => true,
         }

@@ -107,6 +107,7 @@ mod tests {
                 jobs: Vec::new(),
                 places: Default::default(),
                 version: 0,
+                first_row_id: 0,
             },
             drop,
         );

@@ -8,6 +8,8 @@ use crate::command::{
     ChangeOutcome, ChangeRejection, EpochCommit, MetaChange, MetaCommand, NewRelation,
     RejectionCode,
 };
+use crate::store_record::StoreRecord;
+use eddyline_protocol::advisory::AdvisoryLocks;
 use eddyline_protocol::backfill::FailedJob;
 use eddyline_protocol::node::{NodeInfo, NodeRole};
 use eddyline_protocol::persistent::PersistentMap;
@@ -65,6 +67,22 @@ pub struct MetaState {
     /// The newest codec version that every node is known to read; 0 in the state of b363a0d.
     #[serde(deserialize_with = "codec::since::<11, _, _>")]
     pub codec: u8,
+    #[serde(
+        deserialize_with = "codec::since::<27, _, _>",
+        serialize_with = "codec::added_in::<27, _, _>"
+    )]
+    pub advisory_locks: AdvisoryLocks,
+    /// No committed row has this ID or a higher one; 0: none was reserved yet.
+    #[serde(
+        deserialize_with = "codec::since::<27, _, _>",
+        serialize_with = "codec::added_in::<27, _, _>"
+    )]
+    pub next_row_id: u64,
+    #[serde(
+        deserialize_with = "codec::since::<27, _, _>",
+        serialize_with = "codec::added_in::<27, _, _>"
+    )]
+    pub store: StoreRecord,
 }
 
 /// Generations retained per job. Commit waiters time out long before this many have passed.
@@ -104,6 +122,9 @@ impl Default for MetaState {
             nodes: BTreeMap::new(),
             last_node: 0,
             codec: 0,
+            advisory_locks: AdvisoryLocks::default(),
+            next_row_id: 0,
+            store: StoreRecord::default(),
         }
     }
 }
@@ -189,6 +210,10 @@ impl MetaState {
                 RejectionCode::DuplicateObject,
                 "the cluster has an identity already",
             )),
+            MetaChange::ReserveRowIds { below } => {
+                self.next_row_id = self.next_row_id.max(*below);
+                Ok(ChangeOutcome::Done)
+            }
             MetaChange::ReserveEpochs { upto } => {
                 self.reserved = self.reserved.max(*upto);
                 Ok(ChangeOutcome::Done)
@@ -257,6 +282,7 @@ impl MetaState {
             key: key.to_vec(),
             nodes: BTreeMap::new(),
             last_node: 0,
+            advisory_locks: AdvisoryLocks::default(),
             ..old
         };
         self.discard(|_| true)
@@ -274,6 +300,10 @@ impl MetaState {
                 rejection.hint =
                     Some("Start it with an empty data directory: it joins as a new node.".into());
                 return Err(rejection);
+            }
+            if !info.is_drained {
+                // It has restarted.
+                self.unlock_where(|_, lock| lock.node == id);
             }
             self.nodes.insert(id, info.clone());
             return Ok(ChangeOutcome::Registered(id));

@@ -6,6 +6,8 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
+const SLICE: Duration = Duration::from_millis(500);
+
 /// When one direction of a socket last moved bytes.
 #[derive(Clone)]
 pub(crate) struct SocketActivity(Arc<Mutex<clock::Instant>>);
@@ -21,15 +23,17 @@ impl SocketActivity {
         move |_| *last.lock() = clock::now()
     }
 
-    /// Runs `work`; `None` once it has moved no bytes for `limit`.
+    /// Runs `work`; `None` once it has moved no bytes for `limit`. Time is counted in slices, so a
+    /// pause of this process is not taken for silence of the peer.
     pub async fn idle_timeout<F: Future>(&self, limit: Duration, work: F) -> Option<F::Output> {
         let mut work = std::pin::pin!(work);
-        let mut remaining = limit;
-        while !remaining.is_zero() {
-            if let Some(output) = clock::timeout(remaining, &mut work).await {
+        let mut idle = Duration::ZERO;
+        while idle < limit {
+            let slice = SLICE.min(limit - idle);
+            if let Some(output) = clock::timeout(slice, &mut work).await {
                 return Some(output);
             }
-            remaining = limit.saturating_sub(self.0.lock().elapsed());
+            idle = self.0.lock().elapsed().min(idle + slice);
         }
         None
     }

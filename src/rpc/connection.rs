@@ -2,10 +2,11 @@
 //!
 //! The reader blocks only on the socket, so credits and responses always get through. The writer
 //! fails if the peer accepts no bytes for [`WRITE_TIMEOUT`]. Each side sends a frame at least every
-//! [`HEARTBEAT_INTERVAL`], and closes the connection after [`HEARTBEAT_TIMEOUT`] without a byte.
+//! [`HEARTBEAT_INTERVAL`], and closes the connection after the node timeout without a byte.
 
 use crate::activity::SocketActivity;
 use crate::frame::{FrameKind, MAX_FRAME_BYTES, RpcFrame, protocol_error};
+use crate::handshake::LocalEndpoint;
 use crate::handshake::{HANDSHAKE_TIMEOUT, Hello, exchange_hello};
 use crate::stream::{FlowControl, RpcStream, connection_lost};
 use bytes::Bytes;
@@ -38,10 +39,6 @@ pub const WRITE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else
 
 /// An idle side sends a heartbeat at this interval.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(400);
-/// The connection fails if nothing is received for this long. Unoptimised code can keep a busy
-/// node's runtime from sending for seconds.
-pub const HEARTBEAT_TIMEOUT: Duration =
-    Duration::from_secs(if cfg!(all(debug_assertions, not(test))) { 10 } else { 2 });
 
 /// Serves incoming calls and streams.
 ///
@@ -84,6 +81,8 @@ struct ConnectionInner {
     /// Why it ended.
     end: watch::Sender<Option<Error>>,
     accepts: u64,
+    /// The longest silence of the peer.
+    timeout: Duration,
 }
 
 #[derive(Default)]
@@ -104,7 +103,7 @@ impl RpcConnection {
     /// the socket.
     pub async fn start<T>(
         socket: T,
-        own: &Hello,
+        own: &LocalEndpoint,
         connected: bool,
         handler: Arc<dyn RpcHandler>,
     ) -> Result<Self>
@@ -114,8 +113,10 @@ impl RpcConnection {
         let (reads, writes) = (SocketActivity::new(), SocketActivity::new());
         let socket =
             InspectReader::new(InspectWriter::new(socket, writes.recorder()), reads.recorder());
-        let (framed, other) = exchange_hello(socket, own, HANDSHAKE_TIMEOUT).await?;
+        let (framed, other) = exchange_hello(socket, &own.hello, HANDSHAKE_TIMEOUT).await?;
         handler.admit(&other)?;
+        let is_own_node = other.node != 0 && other.node == own.hello.node;
+        let timeout = if is_own_node { Duration::MAX } else { own.transport.node_timeout };
         let (sink, source) = framed.split();
         let (out, queue) = mpsc::channel(SEND_QUEUE_FRAMES);
         let table =
@@ -128,6 +129,7 @@ impl RpcConnection {
             handler,
             end: watch::channel(None).0,
             accepts: if connected { 0 } else { 1 },
+            timeout,
         });
         let this = RpcConnection { inner };
         spawn::task("rpc-writer", this.clone().write_loop(sink, queue, writes));
@@ -245,6 +247,7 @@ impl RpcConnection {
         T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let mut end = self.inner.end.subscribe();
+        let write_timeout = WRITE_TIMEOUT.max(self.inner.timeout);
         loop {
             let frame = tokio::select! {
                 frame = queue.recv() => frame,
@@ -260,7 +263,7 @@ impl RpcConnection {
                 }
                 sink.flush().await
             };
-            match writes.idle_timeout(WRITE_TIMEOUT, write).await {
+            match writes.idle_timeout(write_timeout, write).await {
                 Some(Ok(())) => {}
                 Some(Err(e)) => {
                     self.finish(Error::unavailable(format!(
@@ -291,7 +294,7 @@ impl RpcConnection {
         let mut end = self.inner.end.subscribe();
         loop {
             let next = tokio::select! {
-                next = reads.idle_timeout(HEARTBEAT_TIMEOUT, source.next()) => next,
+                next = reads.idle_timeout(self.inner.timeout, source.next()) => next,
                 _ = end.wait_for(Option::is_some) => return,
             };
             let Some(next) = next else {

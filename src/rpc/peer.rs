@@ -41,18 +41,19 @@ impl PeerInner {
     }
 
     async fn connect(&self) -> Result<RpcConnection> {
-        let (LocalEndpoint { hello, transport }, handler) = (&self.own, self.handler.clone());
+        let transport = &self.own.transport;
+        let handler = self.handler.clone();
         let socket = clock::timeout(CONNECT_TIMEOUT, transport.network.connect(&self.address))
             .await
             .ok_or_else(|| self.unreachable(&"timed out"))?
             .map_err(|e| self.unreachable(&e))?;
         let Some(tls) = &transport.tls else {
-            return RpcConnection::start(socket, hello, true, handler).await;
+            return RpcConnection::start(socket, &self.own, true, handler).await;
         };
         let secured = clock::timeout(HANDSHAKE_TIMEOUT, tls.connect(&self.address, socket)).await;
         RpcConnection::start(
             secured.unwrap_or_else(|| Err(self.unreachable(&"no TLS handshake in time")))?,
-            hello,
+            &self.own,
             true,
             handler,
         )

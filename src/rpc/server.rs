@@ -91,9 +91,9 @@ async fn start(
     handler: Arc<dyn RpcHandler>,
 ) -> Result<RpcConnection> {
     let Some(tls) = &own.transport.tls else {
-        return RpcConnection::start(socket, &own.hello, false, handler).await;
+        return RpcConnection::start(socket, own, false, handler).await;
     };
     let secured = clock::timeout(HANDSHAKE_TIMEOUT, tls.accept(socket)).await;
     let secured = secured.unwrap_or_else(|| Err(Error::unavailable("no TLS handshake in time")))?;
-    RpcConnection::start(secured, &own.hello, false, handler).await
+    RpcConnection::start(secured, own, false, handler).await
 }

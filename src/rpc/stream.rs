@@ -159,6 +159,11 @@ impl RpcStream {
         (SendHalf { id, shared, out }, ReceiveHalf { id, shared, out, inbox: &mut self.inbox })
     }
 
+    /// Whether the other side or the connection has ended it, so that nothing sent now is read.
+    pub fn has_ended(&self) -> bool {
+        self.shared.credit.is_closed()
+    }
+
     /// Sends a message of at most [`MAX_MESSAGE_BYTES`]; waits for credit, at most `wait`.
     pub async fn send(&mut self, message: Bytes, wait: Duration) -> Result<()> {
         self.split().0.send(message, wait).await

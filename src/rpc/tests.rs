@@ -71,7 +71,7 @@ async fn server() -> (RpcServer, RpcPeer) {
 /// A connection on one side, and the bare frames of the other.
 async fn bare() -> (RpcConnection, Framed<DuplexStream, LengthDelimitedCodec>) {
     let (ours, theirs) = tokio::io::duplex(1 << 16);
-    let (own, other) = (hello(1), hello(2));
+    let (own, other) = (hello(1).into(), hello(2));
     let (connection, framed) = tokio::join!(
         RpcConnection::start(ours, &own, false, Arc::new(Echo)),
         exchange_hello(theirs, &other, WAIT)
@@ -293,7 +293,7 @@ async fn a_slow_link_carries_a_large_frame() {
         "link",
         futures::future::join(throttle(near.0, far.1), throttle(far.0, near.1)),
     );
-    let (own, other) = (hello(1), hello(2));
+    let (own, other) = (hello(1).into(), hello(2).into());
     let (caller, _callee) = tokio::join!(
         RpcConnection::start(ours, &own, true, Arc::new(Echo)),
         RpcConnection::start(theirs, &other, false, Arc::new(Echo))
@@ -309,5 +309,5 @@ async fn a_peer_that_stops_inside_a_frame_is_given_up() {
     theirs.get_mut().write_all(&[0, 0, 1, 0, 7]).await.unwrap();
     let stopped = eddyline_env::clock::now();
     assert!(ended(&connection).await.message().contains("is silent"));
-    assert_eq!(stopped.elapsed(), crate::connection::HEARTBEAT_TIMEOUT);
+    assert_eq!(stopped.elapsed(), crate::transport::NODE_TIMEOUT);
 }

@@ -6,8 +6,12 @@ use std::fmt::{Debug, Formatter};
 use std::io::Result;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
+
+/// Unless [`RpcTransport::with_node_timeout`] sets another.
+pub(crate) const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A bidirectional byte stream.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -71,17 +75,27 @@ impl SocketListener for TcpListener {
 pub struct RpcTransport {
     pub(crate) network: Arc<dyn SocketFactory>,
     pub(crate) tls: Option<ClusterTls>,
+    pub(crate) node_timeout: Duration,
 }
 
 impl RpcTransport {
     /// Over TCP. Without `tls`, peers are not authenticated.
     pub fn tcp(tls: Option<ClusterTls>) -> Self {
-        RpcTransport { network: Arc::new(TcpSockets), tls }
+        RpcTransport { network: Arc::new(TcpSockets), tls, node_timeout: NODE_TIMEOUT }
     }
 
     /// Over another network, without TLS.
     pub fn over(network: Arc<dyn SocketFactory>) -> Self {
-        RpcTransport { network, tls: None }
+        RpcTransport { network, tls: None, node_timeout: NODE_TIMEOUT }
+    }
+
+    /// Sets the silence after which a peer counts as lost.
+    pub fn with_node_timeout(self, node_timeout: Duration) -> Self {
+        RpcTransport { node_timeout, ..self }
+    }
+
+    pub fn node_timeout(&self) -> Duration {
+        self.node_timeout
     }
 }
 

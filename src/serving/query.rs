@@ -468,7 +468,7 @@ pub fn resolve(plan: LogicalPlan, point: &ReadPoint) -> Result<LogicalPlan> {
             }
             None => RelationReader::new(point, source.relation),
             Some(moment) => moments
-                .epoch(moment)
+                .epoch(moment, point.catalog().era_start())
                 .and_then(|epoch| RelationReader::at(point, source.relation, epoch)),
         };
         let reader = reader.map_err(into_datafusion)?;

@@ -21,7 +21,7 @@ impl AsOfResolver {
     }
 
     /// The last epoch of a moment: see `RelationSource::as_of`.
-    pub(crate) fn epoch(&self, moment: &Expr) -> Result<Epoch> {
+    pub(crate) fn epoch(&self, moment: &Expr, era_start: Epoch) -> Result<Epoch> {
         let Expr::Literal(value, _) = self.0.simplify(moment.clone()).map_err(from_datafusion)?
         else {
             return Err(invalid_as_of("must be the same for all rows"));
@@ -41,8 +41,12 @@ impl AsOfResolver {
         } else {
             number(DataType::Timestamp(TimeUnit::Millisecond, None))?
         };
-        let next = u64::try_from(millis).map_err(|_| invalid_as_of("must not be before 1970"))? + 1;
-        Ok(Epoch(Epoch::from_millis(next).0 - 1))
+        let millis = u64::try_from(millis).map_err(|_| invalid_as_of("must not be before 1970"))?;
+        if millis < era_start.millis() {
+            return Err(invalid_as_of("must not be before the last ALTER SYSTEM RESET CLOCK")
+                .with_hint("Give an epoch instead."));
+        }
+        Ok(era_start.end_of_millis(millis))
     }
 }
 
@@ -81,7 +85,7 @@ mod tests {
     #[test]
     fn moments_are_the_last_epochs_of_their_millisecond() {
         let moments = AsOfResolver::now();
-        let of = |moment: Expr| moments.epoch(&moment);
+        let of = |moment: Expr| moments.epoch(&moment, Epoch::ZERO);
         let end = |millis: u64| Epoch(Epoch::from_millis(millis + 1).0 - 1);
         assert_eq!(of(lit(1_766_000_000_i64)).unwrap(), end(1_766_000_000_000));
         assert_eq!(of(lit(7_i32)).unwrap(), end(7000));

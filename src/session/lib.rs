@@ -37,6 +37,7 @@ mod plan_validity;
 mod planning;
 pub mod prepared;
 mod query_cursor;
+mod read_consistency;
 mod registry;
 pub mod replacement;
 pub mod run;

@@ -43,9 +43,7 @@ impl Frontend {
 
     /// Whether authentication is off, according to the cluster's latest catalog.
     pub async fn is_open(&self) -> bool {
-        if !self.catalog().requires_authentication() {
-            self.coordinator().catch_up().await;
-        }
+        self.try_synchronize().await;
         !self.catalog().requires_authentication()
     }
 

@@ -3,6 +3,7 @@
 use crate::meta_client::MetaClient;
 use async_trait::async_trait;
 use eddyline_env::clock;
+use eddyline_protocol::advisory::AdvisoryLocks;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::node::NodeAdminCommand;
 use eddyline_protocol::{Catalog, Frontiers, StoreVersion};
@@ -91,6 +92,34 @@ impl MetaClient for RaftMetaClient {
         // Any request returns only once this node has caught up with the leader's state.
         let _ = clock::timeout(CATCH_UP_TIMEOUT, self.meta.dml_node_of(JobId::default())).await;
         true
+    }
+
+    fn is_current(&self) -> bool {
+        self.meta.is_current()
+    }
+
+    async fn synchronize(&self) -> Result<()> {
+        self.meta.synchronize().await
+    }
+
+    async fn try_synchronize(&self) -> bool {
+        self.meta.try_synchronize().await
+    }
+
+    fn is_published(&self) -> bool {
+        self.meta.is_published()
+    }
+
+    async fn publish(&self) {
+        self.meta.publish().await
+    }
+
+    fn has_backup(&self, name: &str) -> bool {
+        self.meta.state().store.backups.contains(name)
+    }
+
+    fn advisory_locks(&self) -> AdvisoryLocks {
+        self.meta.advisory_locks()
     }
 
     async fn drop_relations(&self, relations: Vec<ObjectId>, cascade: bool) -> Result<()> {

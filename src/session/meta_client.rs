@@ -2,6 +2,7 @@
 //! group.
 
 use async_trait::async_trait;
+use eddyline_protocol::advisory::AdvisoryLocks;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::node::NodeAdminCommand;
 use eddyline_protocol::{Catalog, Frontiers, StoreVersion};
@@ -28,6 +29,39 @@ pub trait MetaClient: Send + Sync + 'static {
     /// Waits for recent DDL from other frontends. Returns false if there are no other frontends.
     async fn catch_up(&self) -> bool {
         false
+    }
+
+    /// Whether this node is known to show all that any node has acknowledged.
+    fn is_current(&self) -> bool {
+        true
+    }
+
+    /// Waits until it does, also through an election.
+    async fn synchronize(&self) -> Result<()> {
+        Ok(())
+    }
+
+    /// The same with a short wait. Returns whether it does.
+    async fn try_synchronize(&self) -> bool {
+        true
+    }
+
+    /// Whether every node will show all that this one has shown.
+    fn is_published(&self) -> bool {
+        true
+    }
+
+    /// Waits until they will.
+    async fn publish(&self) {}
+
+    /// Whether the log has a named backup.
+    fn has_backup(&self, _name: &str) -> bool {
+        false
+    }
+
+    /// The advisory locks of a cluster.
+    fn advisory_locks(&self) -> AdvisoryLocks {
+        AdvisoryLocks::default()
     }
 
     /// The frontiers of all jobs.

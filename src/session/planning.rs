@@ -95,6 +95,7 @@ impl Session {
         hints: &[Option<DataType>],
         cancel: &CancelToken,
     ) -> Result<Arc<PreparedStatement>> {
+        self.refresh_catalog().await;
         self.files.fresh = Some(0);
         let mut prepared = self.bind(statement, hints);
         // Another frontend may have made it a moment ago.

@@ -311,11 +311,12 @@ impl SessionEntry {
 
     /// Ends its statement and its connection.
     pub fn terminate(&self) {
-        self.inbox.end(Error::new(
-            ErrorKind::Cancelled,
-            SqlState::ADMIN_SHUTDOWN,
-            "terminating connection due to administrator command",
-        ));
+        let message = "terminating connection due to administrator command";
+        self.terminate_with(Error::new(ErrorKind::Cancelled, SqlState::ADMIN_SHUTDOWN, message));
+    }
+
+    pub(crate) fn terminate_with(&self, error: Error) {
+        self.inbox.end(error);
         self.cancel().cancel(CancelReason::Shutdown);
     }
 

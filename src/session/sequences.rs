@@ -2,6 +2,7 @@
 
 use crate::meta_client::MetaClient;
 use crate::session_catalog::SessionCatalog;
+use crate::write::conditions::CommitConditions;
 use async_trait::async_trait;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::sequence::Sequence;
@@ -23,6 +24,8 @@ struct CachedSequenceBlock {
     next: i64,
     left: u64,
     increment: i64,
+    /// The sequence's version when it was reserved.
+    version: u64,
 }
 
 /// The blocks that this frontend has reserved.
@@ -70,6 +73,7 @@ impl SequenceCache {
         };
         let is_newest = |open: &CachedSequenceBlock| {
             open.left > 0
+                && open.version == sequence.version
                 && open.next.wrapping_add(open.increment.wrapping_mul(open.left as i64)) == reserved
         };
         let next = self
@@ -90,7 +94,7 @@ impl SequenceCache {
         &self,
         id: ObjectId,
         change: impl Fn(&Relation, &mut Sequence) -> Result<T>,
-    ) -> Result<(T, i64)> {
+    ) -> Result<(T, Sequence)> {
         for _ in 0..ATTEMPTS {
             let catalog = self.coordinator.catalog();
             let (relation, from) = find(&catalog, id)?;
@@ -103,7 +107,7 @@ impl SequenceCache {
             };
             match self.coordinator.change_catalog(change).await {
                 Err(e) if e.kind() == ErrorKind::Conflict => {}
-                answer => return answer.map(|()| (done, from.increment)),
+                answer => return answer.map(|()| (done, from.clone())),
             }
         }
         Err(Error::new(
@@ -114,12 +118,18 @@ impl SequenceCache {
     }
 }
 
-#[async_trait]
-impl SequenceAllocator for SequenceCache {
-    async fn take(&self, sequence: ObjectId, count: usize) -> Result<Vec<i64>> {
+impl SequenceCache {
+    /// The next numbers, and the sequence's version when the first was reserved.
+    async fn take(&self, sequence: ObjectId, count: usize) -> Result<(Vec<i64>, u64)> {
+        if !self.coordinator.is_current() {
+            self.coordinator.synchronize().await?;
+        }
         let block = self.block(sequence);
         let mut open = block.lock().await;
-        find(&self.coordinator.catalog(), sequence)?;
+        let version = find(&self.coordinator.catalog(), sequence)?.1.version;
+        if open.version != version {
+            open.left = 0;
+        }
         let mut numbers = Vec::with_capacity(count);
         loop {
             let given = open.left.min((count - numbers.len()) as u64);
@@ -131,23 +141,29 @@ impl SequenceAllocator for SequenceCache {
             open.left -= given;
             let missing = (count - numbers.len()) as u64;
             if missing == 0 {
-                return Ok(numbers);
+                return Ok((numbers, version));
             }
-            let (taken, increment) = self
+            let (taken, Sequence { increment, version, .. }) = self
                 .change(sequence, |relation, s| {
                     s.take(missing.max(BLOCK).max(s.cache as u64))
                         .ok_or_else(|| sequence_exhausted(relation, s))
                 })
                 .await?;
-            *open = CachedSequenceBlock { next: taken.first, left: taken.count, increment };
+            *open =
+                CachedSequenceBlock { next: taken.first, left: taken.count, increment, version };
         }
     }
 
     async fn set(&self, sequence: ObjectId, value: i64, is_called: bool) -> Result<()> {
         let block = self.block(sequence);
         let mut open = block.lock().await;
-        self.change(sequence, |relation, s| set(relation, s, value, is_called)).await?;
+        let change = |relation: &Relation, s: &mut Sequence| {
+            s.succeed(&s.clone(), &self.coordinator.catalog());
+            set(relation, s, value, is_called)
+        };
+        self.change(sequence, change).await?;
         open.left = 0;
+        self.coordinator.publish().await;
         Ok(())
     }
 }
@@ -170,6 +186,7 @@ fn set(relation: &Relation, sequence: &mut Sequence, value: i64, is_called: bool
 pub(crate) struct SessionSequenceAllocator {
     pub catalog: Arc<SessionCatalog>,
     pub sequence_cache: Arc<SequenceCache>,
+    pub conditions: Arc<CommitConditions>,
 }
 
 impl SessionSequenceAllocator {
@@ -194,14 +211,21 @@ impl SequenceAllocator for SessionSequenceAllocator {
         };
         match self.change(sequence, |relation, s| (0..count).map(|_| next(relation, s)).collect()) {
             Some(own) => own,
-            None => self.sequence_cache.take(sequence, count).await,
+            None => {
+                let (numbers, version) = self.sequence_cache.take(sequence, count).await?;
+                self.conditions.note_sequence(sequence, version);
+                Ok(numbers)
+            }
         }
     }
 
     async fn set(&self, sequence: ObjectId, value: i64, is_called: bool) -> Result<()> {
         match self.change(sequence, |relation, s| set(relation, s, value, is_called)) {
             Some(own) => own,
-            None => self.sequence_cache.set(sequence, value, is_called).await,
+            None => {
+                self.conditions.forget_sequence(sequence);
+                self.sequence_cache.set(sequence, value, is_called).await
+            }
         }
     }
 }

@@ -122,7 +122,10 @@ impl SessionCatalog {
     }
 
     /// Adds a change, unless meta would refuse it.
-    pub fn push(&self, change: CatalogChange) -> Result<()> {
+    pub fn push(&self, mut change: CatalogChange) -> Result<()> {
+        if let CatalogChange::SetSequence { from, to, .. } = &mut change {
+            to.succeed(from, &self.coordinator.catalog());
+        }
         let mut draft = self.refreshed();
         self.apply(&mut draft, change.stored_for(&self.database))?;
         draft.serial += 1;

@@ -192,6 +192,12 @@ pub(crate) const SPECS: &[VariableSpec] = &[
     ),
     spec("query_mode", "auto", VariableKind::Choice(&["auto", "local", "distributed"]), NO_EFFECT),
     spec(
+        "read_consistency",
+        "linearizable",
+        VariableKind::Choice(&["linearizable", "stale"]),
+        "stale: on a cluster, SELECT may miss writes through other frontends, and needs no leader.",
+    ),
+    spec(
         "read_freshness",
         "latest",
         VariableKind::Choice(&["latest", "committed"]),

@@ -17,6 +17,11 @@ pub trait DeletionAuthority: Send + Sync {
     /// given id. Returns when the version that records it is installed in this store.
     fn advance_fence(&self, compactions_below: u64) -> BoxFuture<'_, Result<()>>;
 
+    /// The named backups that must exist, whatever a listing says.
+    fn named_backups(&self) -> BTreeSet<String> {
+        BTreeSet::new()
+    }
+
     /// Succeeds only if, at some moment during the call, no other server had taken over the object
     /// store.
     fn verify_ownership(&self) -> BoxFuture<'_, Result<()>>;

@@ -46,12 +46,12 @@ pub(crate) async fn collect(
     remove_readable(inner, &mut files);
     let mut due = inner.dead.past_grace(files, inner.config.reader_grace);
     // An idle server whose dead files all belong to backups writes nothing to the log.
-    backup::remove_needed(inner, &mut due).await?;
+    backup::remove_needed(inner, authority, &mut due).await?;
     if due.is_empty() {
         return Ok(0);
     }
     advance_fence().await?;
-    backup::remove_needed(inner, &mut due).await?;
+    backup::remove_needed(inner, authority, &mut due).await?;
     authority.verify_ownership().await?;
     let deleted: Vec<String> = due.into_iter().take(MAX_DELETES_PER_PASS).collect();
     inner.objects.delete_all(&deleted).await?;

@@ -115,7 +115,9 @@ impl OpenFiles {
             let newest_first: Box<dyn Iterator<Item = _>> =
                 if level == 0 { Box::new(ssts.iter().rev()) } else { Box::new(ssts.iter()) };
             for (newer_files, info) in newest_first.enumerate() {
-                let open = previous.and_then(|p| p.files.get(&info.object)).cloned();
+                let open = previous.and_then(|p| p.files.get(&info.object));
+                // A damaged table's part may be all that is left of a file.
+                let open = open.filter(|file| file.info.tables.len() == info.tables.len()).cloned();
                 let file =
                     open.unwrap_or_else(|| Arc::new(SstFile::new(info.clone(), context.clone())));
                 files.insert(info.object.clone(), file.clone());

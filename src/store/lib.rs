@@ -16,6 +16,7 @@ mod block;
 mod buffer;
 pub mod compaction;
 mod costs;
+mod damage;
 mod deletion;
 mod dense;
 pub mod difference;

@@ -78,7 +78,7 @@ impl Store {
         Ok(verified)
     }
 
-    async fn verify_file(
+    pub(crate) async fn verify_file(
         &self,
         info: &Arc<SstInfo>,
         found: &mut impl FnMut(Option<TableId>, String),

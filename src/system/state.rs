@@ -51,6 +51,11 @@ pub trait SystemState: Send + Sync + 'static {
         None
     }
 
+    /// How the time of new epochs differs from this node's clock, if it does.
+    fn clock_fault(&self) -> Option<String> {
+        None
+    }
+
     /// The `freshness` option of a materialized view or sink; the frontend parses it.
     fn freshness_target(
         &self,

@@ -44,6 +44,8 @@ pub enum ErrorCause {
     NewerFormat,
     /// The object store blames the request, as for an expired token or a wrong region.
     RequestRejected,
+    /// A compute node has failed or cannot be reached.
+    NodeLost,
     /// An evaluation has used up its memory, which fewer rows may avoid.
     AllowanceExceeded,
     /// The bytes end inside a value.

@@ -94,6 +94,6 @@ def test_a_waiting_node_handles_sigterm(tmp_path, bucket):
     bucket.requests.clear()
     with ThreadPoolExecutor() as pool:
         starting = pool.submit(cluster.start, "all-0")
-        until(lambda: any(key.startswith("probe/") for _, key in bucket.requests), True)
+        until(lambda: bucket.requests, bool)
         cluster.stop("all-0")
         assert "ended before it was ready" in str(starting.exception())

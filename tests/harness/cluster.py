@@ -1,6 +1,6 @@
 """Eddyline clusters on this machine."""
 
-from harness.nodes import launch
+from harness.nodes import addresses_when_ready, launch
 from harness.processes import at_scope_exit, free_port
 from harness.sql import connect
 from harness.waiting import TIMEOUT, until
@@ -88,6 +88,7 @@ class Cluster:
             {},
         )
         self.ports = {name: (free_port(), free_port()) for name in nodes}
+        self.http = {}
         self.urls = [self.url(name) for name in nodes if "frontend" in roles_of(name)]
         at_scope_exit(self.kill)
         self.start(*self.ports)
@@ -95,48 +96,54 @@ class Cluster:
     def url(self, name):
         return f"postgres://root@127.0.0.1:{self.ports[name][1]}/dev"
 
+    def address(self, name):
+        """Where the other nodes reach it."""
+        return f"127.0.0.1:{self.ports[name][0]}"
+
+    def ids(self):
+        """The ID of each node."""
+        with connect(self.urls[0]) as connection:
+            nodes = connection.execute("SELECT address, id FROM eddy_catalog.nodes")
+            ids = dict(nodes.fetchall())
+        return {name: ids.get(self.address(name)) for name in self.ports}
+
     def leader(self):
         """The name of the meta leader, once there is one."""
         query = "SELECT address FROM eddy_catalog.nodes WHERE state = 'leader'"
         with connect(self.urls[0]) as connection:
             (address,) = until(lambda: connection.execute(query).fetchone(), bool)
-        return next(
-            name
-            for name, ports in self.ports.items()
-            if address.endswith(f":{ports[0]}")
-        )
+        return next(name for name in self.ports if self.address(name) == address)
 
-    def start(self, *names):
-        metas = ",".join(
-            f"127.0.0.1:{ports[0]}"
-            for name, ports in self.ports.items()
-            if "meta" in roles_of(name)
-        )
+    def arguments(self, name):
+        metas = [self.address(name) for name in self.ports if "meta" in roles_of(name)]
+        settings = {
+            "--roles": roles_of(name),
+            "--meta": ",".join(metas),
+            "--listen": f"127.0.0.1:{self.ports[name][0]}",
+            "--advertise": self.address(name),
+            "--memory-limit": "512MiB",
+            "--store-url": self.variables.get(
+                "EDDYLINE_STORE_URL", self.folder / "store"
+            ),
+            "--data-dir": self.folder / name,
+        }
+        return [word for setting in settings.items() for word in setting]
+
+    def start(self, *names, flags=(), **variables):
+        """The flags and variables are for these processes only."""
         for name in names:
-            rpc_port, pg_port = self.ports[name]
-            arguments = [
-                "--roles",
-                roles_of(name),
-                "--meta",
-                metas,
-                "--listen",
-                f"127.0.0.1:{rpc_port}",
-                "--memory-limit",
-                "512MiB",
-            ]
-            arguments += [
-                "--store-url",
-                self.variables.get("EDDYLINE_STORE_URL", self.folder / "store"),
-                "--data-dir",
-                self.folder / name,
-            ]
             self.processes[name] = launch(
-                arguments, self.variables, self.program, pg_port
+                [*self.arguments(name), *flags],
+                self.variables | variables,
+                self.program,
+                self.ports[name][1],
             )
         for name in names:
-            assert any("http://" in line for line in self.processes[name].stdout), (
-                f"{name} ended before it was ready"
-            )
+            address = addresses_when_ready(self.processes[name], "http")["http"]
+            self.http[name] = f"http://{address}"
+
+    def signal(self, name, number):
+        self.processes[name].send_signal(number)
 
     def stop(self, name):
         """Shuts a node down gracefully."""
@@ -146,11 +153,11 @@ class Cluster:
         )
 
     def restart(self, name):
-        self.processes[name].kill()
-        self.processes[name].wait()
+        self.kill(name)
         self.start(name)
 
-    def kill(self):
-        for process in self.processes.values():
-            process.kill()
-            process.wait()
+    def kill(self, *names):
+        """Kills some nodes, or all."""
+        for name in names or self.processes:
+            self.processes[name].kill()
+            self.processes[name].wait()

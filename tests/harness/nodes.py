@@ -7,7 +7,7 @@ import subprocess
 from harness.processes import spawn
 
 
-def launch(arguments, variables, program=None, pg_port=0):
+def launch(arguments, variables, program=None, pg_port=0, **options):
     command = [
         program or os.environ["TESTED_PROGRAM"],
         "standalone",
@@ -16,7 +16,13 @@ def launch(arguments, variables, program=None, pg_port=0):
         *arguments,
     ]
     command += ["--pg-listen", f"127.0.0.1:{pg_port}", "--http-listen", "127.0.0.1:0"]
-    return spawn(command, stdout=subprocess.PIPE, text=True, env=os.environ | variables)
+    return spawn(
+        command,
+        stdout=subprocess.PIPE,
+        text=True,
+        env=os.environ | variables,
+        **options,
+    )
 
 
 def addresses_when_ready(process, *schemes):
@@ -26,3 +32,14 @@ def addresses_when_ready(process, *schemes):
         assert line, "the server ended before it was ready"
         addresses.update(re.findall(r"(postgres|http)://(?:root@)?([\d.:]+)", line))
     return addresses
+
+
+def refusal(arguments, **variables):
+    """The message of a node that refuses to start."""
+    process = launch(arguments, variables, stderr=subprocess.PIPE)
+    try:
+        assert not process.stdout.readline(), "the node has started"
+        assert process.wait() == 2
+        return process.stderr.read()
+    finally:
+        process.kill()

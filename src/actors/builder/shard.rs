@@ -181,6 +181,8 @@ impl ShardRegistry {
             function_channels: &function_channels,
             segment_bytes: self.config().state_bytes / SEGMENT_SHARE,
             shared_segments: &self.config().shared_segments,
+            first_row_id: plan.first_row_id,
+            next_row_id: &self.next_row_id,
         };
         let (chain, changes_level) = chain(&spec, fragment, job.id)?;
         let stats = Arc::new(ShardStats {

@@ -116,6 +116,8 @@ impl ArbiterNode {
                 }
                 ExecutorEvent::Wake { .. }
                 | ExecutorEvent::Write { .. }
+                | ExecutorEvent::Conditions { .. }
+                | ExecutorEvent::RowIds { .. }
                 | ExecutorEvent::Stalled { .. } => {}
             }
         }
@@ -167,7 +169,12 @@ fn views_follow_and_survive_a_restart() {
             let write = spawn::task("statement", async move {
                 writer.write(vec![(TABLE.into(), insert(&rows))]).await
             });
-            while !matches!(node.event().await, ExecutorEvent::Write { .. }) {}
+            while !matches!(
+                node.event().await,
+                ExecutorEvent::Write { .. }
+                    | ExecutorEvent::Conditions { .. }
+                    | ExecutorEvent::RowIds { .. }
+            ) {}
             node.barrier(if round % 2 == 0 { BarrierKind::Plain } else { BarrierKind::Checkpoint })
                 .await;
             assert_eq!(

@@ -108,9 +108,10 @@ pub fn build(
         running,
         &Default::default(),
         &nodes,
+        None,
     );
     running.extend(places.clone());
-    BuildRequest { domain: DOMAIN, attempt, jobs, places, version: 0 }
+    BuildRequest { domain: DOMAIN, attempt, jobs, places, version: 0, first_row_id: 0 }
 }
 
 pub async fn open_store() -> Store {

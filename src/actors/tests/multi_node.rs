@@ -231,6 +231,8 @@ impl WorkerCluster {
                     _,
                     ExecutorEvent::Wake { .. }
                     | ExecutorEvent::Write { .. }
+                    | ExecutorEvent::Conditions { .. }
+                    | ExecutorEvent::RowIds { .. }
                     | ExecutorEvent::Stalled { .. },
                 ) => {}
             }
@@ -266,7 +268,12 @@ fn spread_jobs_give_what_they_give_on_one_node() {
             });
             while !matches!(
                 clock::timeout(DEADLINE, cluster.events.recv()).await,
-                Some(Some((_, ExecutorEvent::Write { .. })))
+                Some(Some((
+                    _,
+                    ExecutorEvent::Write { .. }
+                        | ExecutorEvent::Conditions { .. }
+                        | ExecutorEvent::RowIds { .. }
+                )))
             ) {}
             if round % 3 == 1 {
                 cluster.barrier(BarrierKind::Plain).await;

@@ -305,6 +305,8 @@ impl EngineSimulation {
                 }
                 ExecutorEvent::Wake { .. }
                 | ExecutorEvent::Write { .. }
+                | ExecutorEvent::Conditions { .. }
+                | ExecutorEvent::RowIds { .. }
                 | ExecutorEvent::Stalled { .. } => {}
             }
         }

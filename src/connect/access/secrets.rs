@@ -62,25 +62,21 @@ impl SecretVault {
 
     /// Reads a key file, creating it if missing.
     pub fn key_of(path: &Path) -> Result<Vec<u8>> {
-        let io = |e: std::io::Error| {
-            Error::user(
-                SqlState::IO_ERROR,
-                format!("could not access the secrets key file {}: {e}", path.display()),
-            )
-        };
-        match std::fs::read(path) {
-            Err(e) if e.kind() == ErrorKind::NotFound => {
-                let key = Self::new_key()?;
-                let mut file = std::fs::OpenOptions::new()
-                    .write(true)
-                    .create_new(true)
-                    .mode(0o600)
-                    .open(path)
-                    .map_err(io)?;
-                file.write_all(&key).and_then(|()| file.sync_all()).map_err(io)?;
-                Ok(key)
+        if !path.exists() {
+            Self::keep_key(path, &Self::new_key()?)?;
+        }
+        std::fs::read(path).map_err(|error| key_file_error(path, &error))
+    }
+
+    /// Writes a key file that only its owner can read, unless there is one.
+    pub fn keep_key(path: &Path, key: &[u8]) -> Result<()> {
+        let created =
+            std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
+        match created.and_then(|mut file| file.write_all(key).and_then(|()| file.sync_all())) {
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => {
+                Err(key_file_error(path, &error))
             }
-            read => read.map_err(io),
+            _ => Ok(()),
         }
     }
 
@@ -138,6 +134,11 @@ impl SecretVault {
         }
         Ok(spec)
     }
+}
+
+fn key_file_error(path: &Path, error: &std::io::Error) -> Error {
+    let message = format!("could not access the secrets key file {}: {error}", path.display());
+    Error::user(SqlState::IO_ERROR, message)
 }
 
 #[cfg(test)]

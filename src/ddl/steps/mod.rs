@@ -300,6 +300,9 @@ impl<'a> DdlRun<'a> {
             return staging::record(self.session, change);
         }
         let frontend = &self.session.frontend;
+        if let CatalogChange::SetSequence { from, to, .. } = &mut change {
+            to.succeed(from, &frontend.catalog());
+        }
         eddyline_session::write::catalog_changes::stamp_added_columns(
             &frontend.catalog(),
             std::slice::from_mut(&mut change),

@@ -38,6 +38,7 @@ pub enum ProcessStatus {
 pub struct SimulatedProcess {
     status: watch::Sender<ProcessStatus>,
     clock_offset_micros: AtomicI64,
+    pub(crate) clock_guard: parking_lot::Mutex<crate::clock_guard::ClockGuard>,
     faults: Box<dyn Fn(&str) -> InjectedFault + Send + Sync>,
 }
 
@@ -49,6 +50,7 @@ impl SimulatedProcess {
         Arc::new(SimulatedProcess {
             status,
             clock_offset_micros: AtomicI64::new(0),
+            clock_guard: Default::default(),
             faults: Box::new(faults),
         })
     }
@@ -93,7 +95,7 @@ impl SimulatedProcess {
     }
 }
 
-fn current() -> Option<Arc<SimulatedProcess>> {
+pub(crate) fn current() -> Option<Arc<SimulatedProcess>> {
     if super::is_on() { CURRENT.with_borrow(Clone::clone) } else { None }
 }
 

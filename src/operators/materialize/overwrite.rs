@@ -8,7 +8,6 @@
 //! A row from a connector may also be partial or stand for TRUNCATE: see action as a weight.
 
 use super::PartialRows;
-use crate::linear::RowIdGenerator;
 use crate::state::arena::RowArena;
 use crate::state::column::NIL;
 use crate::state::eviction::EvictionOrder;
@@ -60,8 +59,8 @@ pub struct OverwriteMaterializer {
     /// All rows of the table are in memory, so a miss needs no read.
     resident: bool,
     barriers: u64,
-    /// The key is a generated ID.
-    has_row_ids: bool,
+    /// Given if the key is a generated ID.
+    first_row_id: Option<u64>,
     /// No row has a higher such ID.
     highest_id: Option<u64>,
     /// A large commit is passing. Its rows are not cached.
@@ -89,7 +88,7 @@ impl OverwriteMaterializer {
             vacant: Vec::new(),
             resident: true,
             barriers: 0,
-            has_row_ids: false,
+            first_row_id: None,
             highest_id: None,
             is_spilling: false,
             appended: Vec::new(),
@@ -98,9 +97,9 @@ impl OverwriteMaterializer {
         })
     }
 
-    /// Declares that the key is an ID that only statements generate.
-    pub fn with_row_ids(self, has_row_ids: bool) -> Self {
-        OverwriteMaterializer { has_row_ids, ..self }
+    /// Declares that the key is an ID that only statements generate, from `first_row_id` on.
+    pub fn with_row_ids(self, first_row_id: Option<u64>) -> Self {
+        OverwriteMaterializer { first_row_id, ..self }
     }
 
     /// Drops a row whose key exists, instead of replacing the old one.
@@ -402,8 +401,8 @@ impl Operator for OverwriteMaterializer {
     }
 
     fn barrier(&mut self, barrier: &Barrier, cx: &mut OpContext) -> Result<()> {
-        if self.highest_id.is_none() && self.has_row_ids {
-            self.highest_id = Some(RowIdGenerator::first_id(barrier.epoch));
+        if self.highest_id.is_none() {
+            self.highest_id = self.first_row_id.map(|first| first.max(barrier.epoch.row_id()));
         }
         if barrier.kind != BarrierKind::Initial {
             self.write(cx)?;

@@ -100,6 +100,7 @@ fn defined(
         next,
         is_called,
         owner: before.and_then(|b| b.owner.clone()),
+        version: 0,
     })
 }
 

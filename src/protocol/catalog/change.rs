@@ -207,4 +207,14 @@ pub enum CatalogChange {
         /// constraints.
         rewritten: Vec<Relation>,
     },
+    /// Takes, releases or requires advisory locks.
+    Advisory(
+        #[serde(serialize_with = "crate::codec::needs::<27, _, _>")]
+        crate::advisory::AdvisoryChange,
+    ),
+    /// Records a fact about the object store or the clock.
+    Store(
+        #[serde(serialize_with = "crate::codec::needs::<27, _, _>")]
+        crate::store_change::StoreChange,
+    ),
 }

@@ -22,6 +22,8 @@ use tokio::sync::{broadcast, watch};
 pub(crate) const MAX_LAG_COMMANDS: usize = 1024;
 /// How long a send may make no progress.
 const SEND_TIMEOUT: Duration = Duration::from_secs(20);
+/// A member that is behind and sends nothing for this long is left for another.
+const STALL_INTERVAL: Duration = Duration::from_secs(1);
 /// Before another member is tried.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -46,7 +48,7 @@ enum StateFeedMessage {
     },
 }
 
-/// Serves one receiver while this member knows a leader.
+/// Serves one receiver while this member is in contact with a leader.
 pub(crate) async fn serve(
     state: watch::Receiver<Arc<MetaState>>,
     mut applied: broadcast::Receiver<AppliedCommand>,
@@ -97,7 +99,7 @@ pub(crate) async fn follow(leader: Arc<LeaderClient>, state: watch::Sender<Arc<M
     for round in 0.. {
         let followed = async {
             let mut stream = leader.open_any(method::FEED, Bytes::new(), round).await?;
-            receive(&mut stream, &state).await
+            receive(&mut stream, &state, &leader).await
         };
         let result: Result<()> = tokio::select! {
             result = followed => result,
@@ -110,10 +112,33 @@ pub(crate) async fn follow(leader: Arc<LeaderClient>, state: watch::Sender<Arc<M
     }
 }
 
-async fn receive(stream: &mut RpcStream, state: &watch::Sender<Arc<MetaState>>) -> Result<()> {
+/// Returns when the member has owed a committed command for a whole interval.
+async fn stalled(leader: &LeaderClient, own: Option<u64>) {
+    loop {
+        let committed = leader.committed();
+        clock::sleep(STALL_INTERVAL).await;
+        if own.is_some_and(|own| own < committed) {
+            return;
+        }
+    }
+}
+
+async fn receive(
+    stream: &mut RpcStream,
+    state: &watch::Sender<Arc<MetaState>>,
+    leader: &LeaderClient,
+) -> Result<()> {
     let (_sending, mut receiving) = stream.split();
     let mut own: Option<MetaState> = None;
-    while let Some(bytes) = receiving.next_long().await? {
+    loop {
+        let next = tokio::select! {
+            biased;
+            next = receiving.next_long() => next?,
+            () = stalled(leader, own.as_ref().map(|own| own.commands)) => {
+                return Err(Error::unavailable("the member is behind the leader"));
+            }
+        };
+        let Some(bytes) = next else { return Ok(()) };
         let now = match (codec::decode(&bytes)?, own.take()) {
             (StateFeedMessage::State(bytes), _) => MetaState::decode(&bytes)?,
             (StateFeedMessage::Command { term, bytes }, Some(mut before)) => {
@@ -134,5 +159,4 @@ async fn receive(stream: &mut RpcStream, state: &watch::Sender<Arc<MetaState>>) 
         });
         own = Some(now);
     }
-    Ok(())
 }

@@ -1,5 +1,6 @@
 //! Finds the meta leader by trying the members, and follows leader changes.
 
+use super::member::MemberDescription;
 use super::method;
 use crate::request::{INTERRUPTED, MetaRequest, MetaResponse, NOT_LEADER};
 use crate::state::MetaState;
@@ -13,6 +14,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -47,6 +49,8 @@ pub struct LeaderClient {
     /// The leader according to the replicated state, which may change before the connection to the
     /// old leader times out.
     announced: watch::Sender<Option<String>>,
+    /// The newest command that a leader has reported.
+    committed: AtomicU64,
 }
 
 impl LeaderClient {
@@ -58,6 +62,7 @@ impl LeaderClient {
             peers: Mutex::default(),
             last: Mutex::default(),
             announced: watch::channel(None).0,
+            committed: AtomicU64::new(0),
         })
     }
 
@@ -68,6 +73,15 @@ impl LeaderClient {
                 known.push(member);
             }
         }
+    }
+
+    pub(crate) fn note_committed(&self, commands: u64) {
+        self.committed.fetch_max(commands, Ordering::Relaxed);
+    }
+
+    /// The number of commands that are known to be committed.
+    pub(crate) fn committed(&self) -> u64 {
+        self.committed.load(Ordering::Relaxed)
     }
 
     fn set_leader(&self, address: String) {
@@ -210,7 +224,19 @@ impl LeaderClient {
             clock::timeout(wait, self.with_leader(wait, ask.is_idempotent(), attempt))
                 .await
                 .unwrap_or_else(|| Err(Error::cancelled("timed out waiting for a response")))
+                .inspect(|(_, commands)| self.note_committed(*commands))
         })
+    }
+
+    /// The members that answer at once, by address. Those of the last release do not.
+    pub async fn describe_members(&self) -> Vec<(String, MemberDescription)> {
+        let members = self.members.lock().clone();
+        let requests = members.into_iter().map(|address| async move {
+            let answer =
+                self.peer(&address).call(method::DESCRIBE, Bytes::new(), CONNECT_TIMEOUT).await;
+            Some((address, codec::decode(&answer.ok()?).ok()?))
+        });
+        futures::future::join_all(requests).await.into_iter().flatten().collect()
     }
 
     /// Opens a stream to the leader.

@@ -1,7 +1,9 @@
 //! A member of a multi-node Raft group: runs the coordinator while it is leader, and serves other
 //! nodes.
 
+use super::lease_table::LeaseTable;
 use super::{control_stream, feed, method};
+use crate::command::MetaChange;
 use crate::command::MetaCommand;
 use crate::coordinator::{BarrierCoordinator, CoordinatorConfig, MetaReply};
 use crate::driver::{CoordinatorDriver, NoStore, NodeEvent, QueuedMetaRequest, now};
@@ -10,12 +12,14 @@ use crate::request::{MetaRequest, MetaResponse, NOT_LEADER, interrupted};
 use crate::upgrade::NodeCodecs;
 use bytes::Bytes;
 use eddyline_env::{clock, simulation, spawn};
+use eddyline_protocol::advisory::AdvisoryChange;
 use eddyline_protocol::codec;
 use eddyline_protocol::node::NodeRole;
 use eddyline_rpc::{Hello, RpcHandler, RpcStream};
 use eddyline_types::{Error, ErrorKind, NodeId, Result};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,6 +35,7 @@ const PROMOTION_WAIT: Duration = Duration::from_secs(10);
 struct LeaderState {
     requests: mpsc::Sender<QueuedMetaRequest>,
     nodes: mpsc::UnboundedSender<NodeEvent>,
+    leases: Arc<LeaseTable>,
 }
 
 /// A Raft node that starts a coordinator for each term in which it leads.
@@ -77,38 +82,49 @@ impl MetaMember {
                 clock::sleep(Duration::from_millis(50)).await;
                 continue;
             }
-            let (requests, questions) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
-            let (nodes, node_events) = mpsc::unbounded_channel();
-            let state = self.raft.state().borrow().clone();
-            let (halted, mut has_halted) = watch::channel(None);
-            let driver = CoordinatorDriver {
-                coordinator: BarrierCoordinator::new(self.config.clone(), term, &state, now()),
-                term,
-                raft: self.raft.clone(),
-                executors: BTreeMap::new(),
-                store: Arc::new(NoStore),
-                events: mpsc::unbounded_channel().1,
-                nodes: node_events,
-                requests: questions,
-                frontiers: watch::channel(Arc::default()).0,
-                ready: watch::channel(false).0,
-                halted,
-                answers: BTreeMap::new(),
-                next_ticket: 0,
-                heard: BTreeMap::new(),
-                work: FuturesUnordered::new(),
-            };
-            self.leader_state.send_replace(Some(LeaderState { requests, nodes }));
-            let raft = self.raft.clone();
-            tokio::select! {
+            self.lead(term).await;
+            self.leader_state.send_replace(None);
+            tracing::info!(term, "no longer the meta leader");
+        }
+    }
+
+    /// Runs the coordinator and the leader's other tasks until the term ends.
+    async fn lead(&self, term: u64) {
+        let (requests, questions) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
+        let (nodes, node_events) = mpsc::unbounded_channel();
+        let leases = Arc::new(LeaseTable::new());
+        let state = self.raft.state().borrow().clone();
+        let (halted, mut has_halted) = watch::channel(None);
+        let driver = CoordinatorDriver {
+            coordinator: BarrierCoordinator::new(self.config.clone(), term, &state, now()),
+            term,
+            raft: self.raft.clone(),
+            executors: BTreeMap::new(),
+            store: Arc::new(NoStore),
+            events: mpsc::unbounded_channel().1,
+            nodes: node_events,
+            requests: questions,
+            frontiers: watch::channel(Arc::default()).0,
+            ready: watch::channel(false).0,
+            halted,
+            answers: BTreeMap::new(),
+            next_ticket: 0,
+            heard: BTreeMap::new(),
+            work: FuturesUnordered::new(),
+        };
+        self.leader_state.send_replace(Some(LeaderState {
+            requests,
+            nodes,
+            leases: leases.clone(),
+        }));
+        let raft = self.raft.clone();
+        tokio::select! {
                 () = driver.run(Box::pin(raft.deposed(term))) => {}
                 () = reconcile_members(&self.raft) => {}
                 () = self.finish_upgrade(term) => {}
+            () = expire_advisory_locks(&self.raft, term, &leases) => {}
                 // The outcome of a write is unknown: the next coordinator learns it from the log.
                 _ = has_halted.changed() => {}
-            }
-            self.leader_state.send_replace(None);
-            tracing::info!(term, "no longer the meta leader");
         }
     }
 
@@ -189,6 +205,38 @@ async fn reconcile_members(raft: &RaftNode) {
     }
 }
 
+/// Releases the advisory locks of nodes that have been away for the node timeout. A node that
+/// returns cannot commit under them.
+async fn expire_advisory_locks(raft: &RaftNode, term: u64, leases: &LeaseTable) {
+    let mut away: BTreeMap<NodeId, Duration> = BTreeMap::new();
+    loop {
+        clock::sleep(MEMBERS_INTERVAL).await;
+        let locks = raft.state().borrow().advisory_locks.clone();
+        let absent =
+            locks.values().map(|lock| lock.node).filter(|node| !leases.is_connected(*node));
+        let longer = |node| (node, away.get(&node).copied().unwrap_or_default() + MEMBERS_INTERVAL);
+        away = absent.map(longer).collect();
+        let is_lost = |node| away.get(node).is_some_and(|time| *time >= raft.node_timeout());
+        let lost = locks.iter().filter(|(_, lock)| is_lost(&lock.node));
+        let lost = Vec::from_iter(lost.map(|(id, _)| *id));
+        if !lost.is_empty() {
+            let change = MetaChange::Catalog(Box::new(AdvisoryChange::Unlock(lost).into()));
+            if let Err(error) = raft.write(&MetaCommand { term, changes: vec![change] }).await {
+                tracing::info!(%error, "could not release the advisory locks of a lost node");
+            }
+        }
+    }
+}
+
+/// What a starting node compares its own store and clock with.
+#[derive(Serialize, Deserialize)]
+pub struct MemberDescription {
+    pub cluster: u64,
+    /// See [`crate::store_record::StoreRecord::name`].
+    pub store: String,
+    pub unix_ms: u64,
+}
+
 /// See [`MetaMember::service`].
 #[derive(Clone)]
 pub struct MemberService {
@@ -222,6 +270,16 @@ impl RpcHandler for MemberService {
                 method::REQUEST => {
                     Ok(codec::encode(&self.member.ask(codec::decode(&payload)?).await?)?.into())
                 }
+                method::DESCRIBE => {
+                    let state = self.member.raft.state().borrow().clone();
+                    let store = state.store.name.clone();
+                    let description = MemberDescription {
+                        cluster: state.cluster,
+                        store,
+                        unix_ms: clock::trusted_millis(),
+                    };
+                    Ok(codec::encode(&description)?.into())
+                }
                 _ => self.raft.call(method, payload).await,
             }
         })
@@ -243,6 +301,14 @@ impl RpcHandler for MemberService {
                 method::CONTROL_STREAM => {
                     let node: NodeId = codec::decode(&opening)?;
                     control_stream::serve(&self.member.leader_state()?.nodes, node, stream).await
+                }
+                method::READ_LEASE => {
+                    let LeaderState { leases, requests, .. } = self.member.leader_state()?;
+                    let serve = leases.serve(&self.member.raft, codec::decode(&opening)?, stream);
+                    tokio::select! {
+                        result = serve => result,
+                        () = requests.closed() => Err(interrupted()),
+                    }
                 }
                 other => Err(Error::internal(format!("no stream {other} is served here"))),
             }

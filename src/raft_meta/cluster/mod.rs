@@ -1,7 +1,8 @@
 //! Meta in a cluster: leader discovery, state replication and control of compute nodes.
 //!
 //! Reading order: [`leader`] (client of the leader), [`feed`] (state replication to non-members),
-//! `control_stream` (commands to compute nodes), [`member`] (a member of the Raft group).
+//! `control_stream` (commands to compute nodes), [`member`] (a member of the Raft group),
+//! `read_lease` and `lease_table` (linearizable reads).
 //!
 //! Invariants: non-members apply the same commands in the same order as members; a compute node has
 //! one leader, and runs shards only while its control stream is open.
@@ -9,7 +10,9 @@
 pub mod control_stream;
 pub mod feed;
 pub mod leader;
+mod lease_table;
 pub mod member;
+pub(crate) mod read_lease;
 
 /// RPC method numbers of the meta service; never reused. Raft uses lower numbers.
 pub mod method {
@@ -19,4 +22,8 @@ pub mod method {
     pub const FEED: u32 = 0x111;
     /// Stream: the leader's commands to a compute node.
     pub const CONTROL_STREAM: u32 = 0x112;
+    /// Stream: a node's read lease.
+    pub const READ_LEASE: u32 = 0x113;
+    /// Asks any member for a [`super::member::MemberDescription`].
+    pub const DESCRIBE: u32 = 0x114;
 }

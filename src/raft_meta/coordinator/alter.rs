@@ -12,7 +12,9 @@ use super::recovery::quarantined;
 use super::{BarrierCoordinator, MetaReply, OpId, ReplyTicket, shutting_down};
 use crate::command::{ChangeOutcome, MetaChange};
 use eddyline_protocol::catalog::CatalogChange;
+use eddyline_types::TableId;
 use eddyline_types::{DomainId, Error, JobId, Result, SqlState};
+use std::collections::BTreeSet;
 
 /// An ALTER TABLE in progress.
 pub(super) struct AlterOp {
@@ -56,6 +58,24 @@ impl BarrierCoordinator {
     pub(super) fn start_move(&mut self, job: JobId) {
         self.enter_alter(None, job, None);
         self.progress = true;
+    }
+
+    /// Restarts the jobs of tables that were salvaged: their shards may cache rows that are gone.
+    pub(super) fn note_salvaged(&mut self, salvaging: &BTreeSet<TableId>) {
+        let done = &self.salvaging - salvaging;
+        self.salvaging.clone_from(salvaging);
+        if done.is_empty() {
+            return;
+        }
+        let owners = self
+            .jobs
+            .iter()
+            .filter(|(_, state)| state.tables.iter().any(|table| done.contains(table)));
+        for (job, domain) in
+            Vec::from_iter(owners.filter_map(|(job, state)| Some((*job, state.domain?))))
+        {
+            self.fail_domain(domain, None, Error::unavailable(format!("job {job} was repaired")));
+        }
     }
 
     /// Whether shards are being moved.

@@ -5,6 +5,9 @@ use crate::command::{ChangeOutcome, EpochCommit, MetaChange, RejectionCode};
 use crate::request::{INTERRUPTED, interrupted};
 use crate::state::MetaState;
 use eddyline_protocol::BarrierKind;
+use eddyline_protocol::advisory::AdvisoryChange;
+use eddyline_protocol::store_change::StoreChange;
+use eddyline_types::SqlState;
 use eddyline_types::{DomainId, Epoch, Error, JobId, Result};
 use std::collections::BTreeSet;
 
@@ -59,6 +62,18 @@ impl BarrierCoordinator {
             self.reserving = true;
             self.pending.push((MetaChange::ReserveEpochs { upto }, ChangeOrigin::Reserve(upto)));
         }
+    }
+
+    pub(super) fn reset_clock(&mut self, ticket: ReplyTicket) {
+        let Some(epoch) = self.epochs.reset(self.now.unix_ms) else {
+            let error = Error::user(
+                SqlState::LIMIT_EXCEEDED,
+                "the clock cannot be set back more than 15 times",
+            );
+            return self.reply(ticket, Err(error));
+        };
+        let change = MetaChange::Catalog(Box::new(StoreChange::ResetClock(epoch).into()));
+        self.pending.push((change, ChangeOrigin::Confirm(ticket)));
     }
 
     /// Proposes pending changes, unless a command is in flight or more checkpoints of the same tick
@@ -151,31 +166,44 @@ impl BarrierCoordinator {
                 .for_each(|state| delta.exclude(&state.tables));
             checkpoint.jobs =
                 checkpoint.jobs.iter().copied().filter(|job| detached(job).is_none()).collect();
-            let (mut ready, mut ready_jobs, mut generations) = (Vec::new(), Vec::new(), Vec::new());
+            let mut ready = Vec::new();
+            let mut commit = EpochCommit {
+                domain: id,
+                epoch: checkpoint.epoch,
+                delta,
+                ready: Vec::new(),
+                generations: Vec::new(),
+                changes: Vec::new(),
+            };
+            let mut locks = Vec::new();
             // All tables of its jobs move to this epoch, those without changes too.
             for job in checkpoint.jobs.iter() {
                 let Some(state) = self.jobs.get_mut(job) else { continue };
                 state.proposed = Some((state.generation, checkpoint.epoch));
-                generations.push((*job, state.generation));
-                delta.committed.extend(state.tables.iter().map(|t| (*t, checkpoint.epoch)));
+                commit.generations.push((*job, state.generation));
+                let is_included = |(epoch, _): &mut (Epoch, u64)| *epoch <= checkpoint.epoch;
+                locks
+                    .extend(state.required_locks.extract_if(.., is_included).map(|(_, lock)| lock));
+                commit.delta.committed.extend(state.tables.iter().map(|t| (*t, checkpoint.epoch)));
                 if let (Some(op), Some(at)) = (state.creating, state.backfilled)
                     && at <= checkpoint.epoch
                 {
                     ready.push(op);
-                    ready_jobs.push(*job);
+                    commit.ready.push(*job);
                 }
             }
             let (gate, carried) = gated.take().unzip();
-            let commit = EpochCommit {
-                domain: id,
-                epoch: checkpoint.epoch,
-                delta,
-                ready: ready_jobs,
-                generations,
-                changes: carried.unwrap_or_default(),
-            };
+            commit.changes = carried.unwrap_or_default();
+            commit
+                .changes
+                .extend((!locks.is_empty()).then(|| AdvisoryChange::Require(locks).into()));
+            let may_be_refused = !commit.changes.is_empty();
             changes.push(MetaChange::CommitEpoch(Box::new(commit)));
             origins.push(ChangeOrigin::Commit { domain: id, epoch: checkpoint.epoch, ready, gate });
+            if may_be_refused {
+                // The next checkpoint must not be committed without it.
+                break;
+            }
         }
     }
 
@@ -206,6 +234,7 @@ impl BarrierCoordinator {
         }
         (self.catalog, self.version) = (state.catalog.clone(), state.version.id);
         self.note_drained(state);
+        self.note_salvaged(&state.version.salvaging);
         for (origin, outcome) in batch.origins.into_iter().zip(outcomes) {
             match origin {
                 ChangeOrigin::Internal => {}
@@ -285,7 +314,7 @@ impl BarrierCoordinator {
             }
             self.part_done(&checkpoint.tickets, Some(&rejection.to_error()));
             // A rejected transaction must not count towards quarantine.
-            let error = if is_gated {
+            let error = if is_gated || rejection.code == RejectionCode::Changed {
                 Error::unavailable(&rejection.message)
             } else {
                 rejection.to_error()

@@ -6,7 +6,9 @@
 use super::{BarrierCoordinator, BuildTarget, CoordinatorEffect, CoordinatorEvent};
 use crate::placement;
 use eddyline_protocol::control::{BuildJob, BuildRequest, ExecutorEvent, ShardPlacement};
+use eddyline_protocol::plan::FragmentHead;
 use eddyline_protocol::{Barrier, BarrierMutation, VersionDelta};
+use eddyline_types::ErrorCause;
 use eddyline_types::{DomainId, Epoch, Error, FragmentId, JobId, NodeId, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -46,6 +48,8 @@ pub(super) struct ComputeNodes {
     expected: BTreeSet<NodeId>,
     expected_until_us: u64,
     places: ShardPlacement,
+    /// Where the DML queues were last placed.
+    queue_node: Option<NodeId>,
     /// Shards in `places` by node.
     load: BTreeMap<NodeId, usize>,
     /// The nodes that build a job and get its barriers: see [`placement::hosts`].
@@ -175,6 +179,7 @@ impl BarrierCoordinator {
         jobs: Vec<BuildJob>,
     ) {
         let usable = self.compute_nodes.usable();
+        let first_row_id = self.first_row_id();
         let compute_nodes = &mut self.compute_nodes;
         let places = placement::place(
             &self.catalog,
@@ -182,7 +187,13 @@ impl BarrierCoordinator {
             &compute_nodes.places,
             &compute_nodes.load,
             &usable,
+            compute_nodes.queue_node,
         );
+        let fragments = jobs.iter().flat_map(|build| &build.job.graph.fragments);
+        let mut queues =
+            fragments.filter(|fragment| matches!(fragment.head, FragmentHead::Dml { .. }));
+        let queue_node = queues.find_map(|queue| places.get(&queue.id)?.first().copied());
+        compute_nodes.queue_node = queue_node.or(compute_nodes.queue_node);
         for build in &jobs {
             compute_nodes.hosts.insert(build.job.id, placement::hosts(&build.job, &places));
         }
@@ -198,6 +209,7 @@ impl BarrierCoordinator {
                 jobs,
                 places: places.clone(),
                 version: self.version,
+                first_row_id,
             };
             self.effects.push(CoordinatorEffect::Build { node: *node, target, build });
         }
@@ -324,6 +336,10 @@ impl BarrierCoordinator {
                 self.write_queued(&jobs, after, needs_checkpoint)
             }
             ExecutorEvent::Wake { job, .. } => self.wake(job),
+            ExecutorEvent::Conditions { attempt, job, epoch, advisory_locks } => {
+                self.require_locks(attempt, job, epoch, advisory_locks)
+            }
+            ExecutorEvent::RowIds { below } => self.reserve_row_ids(below),
         }
     }
 
@@ -423,7 +439,7 @@ impl BarrierCoordinator {
         tracing::warn!(%node, %error, "lost a compute node");
         // However its stream ended, this is an outage and must not count towards the quarantine of
         // a job.
-        let error = Error::unavailable(error.message());
+        let error = Error::unavailable(error.message()).with_cause(ErrorCause::NodeLost);
         self.domains.mark_all();
         let waits = |orders: &BTreeMap<BuildTarget, PendingNodeRequest>| -> Vec<BuildTarget> {
             orders

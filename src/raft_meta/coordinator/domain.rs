@@ -324,6 +324,8 @@ pub(super) struct JobState {
     /// Generation and epoch of its newest commit in flight. That commit still lands if the job is
     /// detached meanwhile.
     pub proposed: Option<(u64, Epoch)>,
+    /// The advisory locks that the checkpoints with these epochs require.
+    pub required_locks: Vec<(Epoch, u64)>,
 }
 
 /// The commit status of a job's epoch.
@@ -362,6 +364,7 @@ impl JobState {
             generation,
             ends: Vec::new(),
             proposed: None,
+            required_locks: Vec::new(),
         }
     }
 

@@ -78,6 +78,7 @@ impl BarrierCoordinator {
                 state.frontier.collected = state.frontier.committed;
                 state.frontier.generation += 1;
                 state.backfilled = None;
+                state.required_locks.clear();
                 state.rolled_back_by = Some(reason.clone());
             }
         }

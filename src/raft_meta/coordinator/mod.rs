@@ -17,7 +17,7 @@
 //! (quarantine without a rollback), `recovery` (RECOVER), `ddl` (CREATE, DROP), `merge_split`,
 //! `alter` (ALTER TABLE), `rebalance`, `colocation` (multi-table transactions), `gate`
 //! (transactions with DDL), `group_commit`, `commit` (the Raft command), `compactor` (its lease),
-//! `waiters`.
+//! `conditions` (what a checkpoint relies on), `waiters`.
 
 mod alter;
 mod barriers;
@@ -25,6 +25,7 @@ mod colocation;
 mod commit;
 mod compactor;
 mod compute_nodes;
+mod conditions;
 mod ddl;
 mod detach;
 mod domain;
@@ -57,6 +58,7 @@ use domain::BarrierFlow;
 use domain::{BarrierDomain, JobState};
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::{Catalog, FragmentHead, Frontiers, JobStatus};
+use eddyline_types::TableId;
 use eddyline_types::{DomainId, Epoch, Error, ErrorKind, JobId, NodeId, Result, SqlState};
 use gate::GateOp;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -85,9 +87,13 @@ pub struct BarrierCoordinator {
     lead: u64,
     now: ClockReading,
     epochs: EpochAllocator,
+    /// As in the state, with the reservations that are not committed yet.
+    next_row_id: u64,
     catalog: Arc<Catalog>,
     /// The newest version of the store.
     version: u64,
+    /// The tables that it is salvaging.
+    salvaging: BTreeSet<TableId>,
     compute_nodes: ComputeNodes,
     domains: TrackedMap<DomainId, BarrierDomain>,
     schedule: schedule::DomainSchedule,
@@ -148,8 +154,10 @@ impl BarrierCoordinator {
             lead: state.leads,
             now,
             epochs: EpochAllocator::new(state.reserved),
+            next_row_id: state.next_row_id,
             catalog: state.catalog.clone(),
             version: state.version.id,
+            salvaging: state.version.salvaging.clone(),
             compute_nodes: ComputeNodes::new(state.compute_nodes(), now.mono_us + NODES_WAIT_US),
             domains: TrackedMap::new(),
             schedule: schedule::DomainSchedule::default(),
@@ -329,6 +337,7 @@ impl BarrierCoordinator {
                 self.wait_committed(ticket, job, generation, epoch)
             }
             MetaRequest::Flush => self.flush(ticket),
+            MetaRequest::ResetClock => self.reset_clock(ticket),
             MetaRequest::Recover => self.start_recovery(ticket),
             MetaRequest::Pause { paused } => {
                 self.paused = paused;

@@ -4,6 +4,7 @@ use super::domain::{EpochOutcome, JobState};
 use super::recovery::quarantined;
 use super::{BarrierCoordinator, LEAD_SHIFT, MetaReply, ReplyTicket};
 use crate::request::interrupted;
+use eddyline_types::ErrorCause;
 use eddyline_types::{Epoch, Error, ErrorKind, JobId, Result, SqlState};
 
 /// A statement that waits for its epoch.
@@ -123,7 +124,11 @@ fn answer(state: &JobState, generation: u64, epoch: Epoch) -> Option<Result<Meta
 pub(super) fn rolled_back(reason: Option<&Error>) -> Error {
     let cause = reason.filter(|e| e.kind() != ErrorKind::Unavailable);
     let kind = if cause.is_some() { ErrorKind::Conflict } else { ErrorKind::Unavailable };
-    let why = if cause.is_some() { "its jobs failed" } else { "a node was lost" };
+    let why = match reason {
+        _ if cause.is_some() => "its jobs failed",
+        Some(reason) if !reason.is_caused_by(ErrorCause::NodeLost) => "of an outage",
+        Some(_) | None => "a node was lost",
+    };
     let error = Error::new(
         kind,
         SqlState::SERIALIZATION_FAILURE,

@@ -1,9 +1,12 @@
 //! Bootstrap, migration, backup and restore of the replicated state.
 
 use super::MetaHandle;
+use crate::cluster::leader::LeaderClient;
 use crate::command::{ChangeOutcome, MetaChange, MetaCommand, MetaMigration};
 use crate::state::MetaState;
 use eddyline_env::clock;
+use eddyline_protocol::catalog::CatalogChange;
+use eddyline_protocol::store_change::StoreChange;
 use eddyline_protocol::{Catalog, StoreVersion};
 use eddyline_types::{Error, Result};
 use std::sync::Arc;
@@ -38,6 +41,15 @@ impl MetaHandle {
         self.write_at_start(MetaChange::Migrate(Box::new(migration))).await
     }
 
+    /// Records that a store bears this database's mark. In a rolling upgrade it does nothing.
+    pub async fn name_store(&self, name: &str) -> Result<()> {
+        let change = CatalogChange::from(StoreChange::Name(name.to_owned()));
+        if self.is_standalone() {
+            return self.write_at_start(MetaChange::Catalog(Box::new(change))).await;
+        }
+        if self.catalog().is_upgrading() { Ok(()) } else { self.change_catalog(change).await }
+    }
+
     /// Writes a change while no coordinator runs.
     pub(super) async fn write_at_start(&self, change: MetaChange) -> Result<()> {
         let raft = self
@@ -61,16 +73,18 @@ impl MetaHandle {
         Ok((state.version.clone(), state.encode()?))
     }
 
-    /// Waits until the cluster's identity is known here.
-    pub async fn wait_known(&self, wait: Duration) -> Result<()> {
+    /// Waits until this node has the cluster's identity, and all that the leader had when it last
+    /// answered.
+    pub async fn wait_caught_up(&self, leader: &LeaderClient, wait: Duration) -> Result<()> {
         let mut state = self.inner.state.clone();
-        let known =
-            clock::timeout(wait, async move { state.wait_for(|s| s.cluster != 0).await.is_ok() })
-                .await;
-        if known == Some(true) {
+        let committed = leader.committed();
+        let is_caught_up =
+            |state: &Arc<MetaState>| state.cluster != 0 && state.commands >= committed;
+        let caught_up = async { state.wait_for(is_caught_up).await.is_ok() };
+        if clock::timeout(wait, caught_up).await == Some(true) {
             Ok(())
         } else {
-            Err(Error::unavailable("no meta node was reached in time"))
+            Err(Error::unavailable("this node has not caught up with the meta leader in time"))
         }
     }
 }

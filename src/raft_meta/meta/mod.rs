@@ -3,10 +3,12 @@
 mod bootstrap;
 mod compaction;
 mod nodes;
+mod reads;
 
 use crate::cluster::feed;
 use crate::cluster::leader::{LeaderClient, follow_state};
 use crate::cluster::member::{MemberService, MetaMember};
+use crate::cluster::read_lease::ReadLease;
 use crate::command::NewRelation;
 use crate::coordinator::{BarrierCoordinator, CoordinatorConfig, MetaReply};
 use crate::driver::{CoordinatorDriver, OWN_NODE, QueuedMetaRequest, VersionSink, now};
@@ -80,6 +82,8 @@ struct MetaInner {
     halted: watch::Sender<Option<Error>>,
     /// In a cluster: the number of commands whose effects are visible to local readers.
     applied: watch::Sender<u64>,
+    /// `None` outside a cluster.
+    read_lease: Option<ReadLease>,
     _lock: DirectoryLock,
 }
 
@@ -154,8 +158,16 @@ impl MetaHandle {
         transport: MetaTransport,
         lock: DirectoryLock,
     ) -> Self {
+        let applied = watch::channel(0).0;
+        let read_lease = match &transport {
+            MetaTransport::Leader(leader) => {
+                Some(ReadLease::new(node, leader.clone(), state.clone(), applied.subscribe()))
+            }
+            MetaTransport::Local(_) | MetaTransport::ReadOnly => None,
+        };
         let inner = MetaInner {
             node,
+            read_lease,
             catalog: watch_catalog(state.clone()),
             state,
             raft,
@@ -165,7 +177,7 @@ impl MetaHandle {
             frontiers: watch::channel(Arc::default()).0,
             ready: watch::channel(false).0,
             halted: watch::channel(None).0,
-            applied: watch::channel(0).0,
+            applied,
             _lock: lock,
         };
         MetaHandle { inner: Arc::new(inner) }
@@ -343,7 +355,8 @@ impl MetaHandle {
         Ok(())
     }
 
-    pub(crate) fn state(&self) -> Arc<MetaState> {
+    /// The replicated state as this node has it.
+    pub fn state(&self) -> Arc<MetaState> {
         self.inner.state.borrow().clone()
     }
 

@@ -5,35 +5,18 @@
 //! Writes wait meanwhile.
 
 use super::network::method;
-use super::{ELECTION_MAX_MS, MAX_LEARNER_LAG, RaftNode, TypeConfig};
+use super::{MAX_LEARNER_LAG, RaftNode};
 use crate::cluster::leader::ClientOnlyHandler;
 use bytes::Bytes;
 use eddyline_env::clock;
-use eddyline_rpc::{Hello, LocalEndpoint, RpcPeer};
+use eddyline_rpc::RpcPeer;
 use eddyline_types::{Error, Result, SqlState};
-use openraft::Raft;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Longest wait for the successor, once it may be elected.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-
-/// Disables heartbeats until dropped; without them the member could not lead again.
-struct HeartbeatPause<'a>(&'a Raft<TypeConfig>);
-
-impl<'a> HeartbeatPause<'a> {
-    fn of(raft: &'a Raft<TypeConfig>) -> Self {
-        raft.runtime_config().heartbeat(false);
-        HeartbeatPause(raft)
-    }
-}
-
-impl Drop for HeartbeatPause<'_> {
-    fn drop(&mut self) {
-        self.0.runtime_config().heartbeat(true);
-    }
-}
 
 impl RaftNode {
     /// Waits until `successor` is leader. Call on the leader. On failure, this node or any other
@@ -68,17 +51,13 @@ impl RaftNode {
             );
             return Err(error.with_hint("Check that the node is running, and try again."));
         }
-        let own = LocalEndpoint::new(
-            Hello::new(&self.settings.cluster, self.node()),
-            self.settings.transport.clone(),
-        );
+        let own = self.settings.endpoint();
         let peer = RpcPeer::new(address, own.to(successor), Arc::new(ClientOnlyHandler));
         // Check that the successor is reachable before pausing anything.
         peer.connection().await?;
 
-        let _nothing_is_written = self.writes.write().await;
-        let _silence = HeartbeatPause::of(&self.raft);
-        clock::sleep(Duration::from_millis(ELECTION_MAX_MS)).await;
+        let _silence = self.writes.write().await;
+        clock::sleep(self.settings.election_timeout).await;
         let mut metrics = self.raft.metrics();
         let elected = clock::timeout(ELECTION_TIMEOUT, async {
             while metrics.borrow().current_leader != Some(successor) {

@@ -3,14 +3,16 @@
 //!
 //! The log is durable before it is acknowledged; the state machine lives in memory and is rebuilt
 //! on start from the last snapshot and the log after it. Reading order: this file, `log_store`,
-//! `log_files`, `wal`, `state_machine` (apply, snapshots), `network` (RPC).
+//! `log_files`, `wal`, `state_machine` (apply, snapshots), `network` (RPC), `election`.
 
+mod election;
 mod leader_transfer;
 mod log_files;
 mod log_store;
 mod network;
 mod runtime;
 mod state_machine;
+mod stored_log;
 #[cfg(test)]
 mod tests;
 mod wal;
@@ -22,6 +24,7 @@ use crate::state::MetaState;
 use eddyline_env::clock;
 use eddyline_rpc::{Hello, LocalEndpoint, RpcTransport};
 use eddyline_types::{Error, NodeId, Result};
+use election::{ElectionTimer, LeaderContact};
 use futures::future::BoxFuture;
 use openraft::error::{ClientWriteError, RaftError};
 use openraft::{BasicNode, ChangeMembers, Config, Raft, SnapshotPolicy};
@@ -33,6 +36,7 @@ use std::time::Duration;
 use tokio::sync::{RwLock, broadcast, watch};
 
 pub use network::RaftService;
+pub use stored_log::StoredLog;
 
 /// Bytes of a [`MetaCommand`] in the log.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -68,7 +72,7 @@ pub struct RaftSettings {
     pub has_others: bool,
     /// Entries after which a snapshot is made, unless their size calls for one earlier.
     pub snapshot_after: u64,
-    /// Longest wait for a leader at the start, if there are other members.
+    /// Voters reject candidates for this long after a heartbeat. It also bounds one append.
     pub election_timeout: Duration,
 }
 
@@ -81,8 +85,37 @@ impl Default for RaftSettings {
             founds: Some(BTreeMap::from([(1, "127.0.0.1:4568".to_owned())])),
             has_others: false,
             snapshot_after: 20_000,
-            election_timeout: Duration::from_secs(20),
+            election_timeout: Duration::from_millis(750),
         }
+    }
+}
+
+impl RaftSettings {
+    fn endpoint(&self) -> LocalEndpoint {
+        LocalEndpoint::new(Hello::new(&self.cluster, self.node), self.transport.clone())
+    }
+
+    /// openraft uses its heartbeat interval as the timeout of an append, and has no pre-vote. So
+    /// `election` sends the heartbeats and starts the elections.
+    fn library_config(&self) -> Result<Arc<Config>> {
+        let election_ms = self.election_timeout.as_millis() as u64;
+        let config = Config {
+            cluster_name: "eddyline".into(),
+            heartbeat_interval: if self.has_others { election_ms - 2 } else { 100 },
+            election_timeout_min: election_ms - 1,
+            election_timeout_max: election_ms,
+            snapshot_max_chunk_size: 1 << 20,
+            install_snapshot_timeout: 10_000,
+            snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_after),
+            max_in_snapshot_log_to_keep: 100,
+            purge_batch_size: 64,
+            enable_heartbeat: false,
+            enable_elect: !self.has_others,
+            ..Config::default()
+        };
+        let config =
+            config.validate().map_err(|e| Error::internal(format!("raft settings: {e}")))?;
+        Ok(Arc::new(config))
     }
 }
 
@@ -102,13 +135,10 @@ pub struct RaftStats {
 
 /// A learner becomes a voter once it lags by at most this many entries.
 const MAX_LEARNER_LAG: u64 = 100;
-/// The leader lease: voters reject candidates for this long after a heartbeat, and start an
-/// election at least half as long after that.
-const ELECTION_MAX_MS: u64 = 600;
+/// Longest wait for a leader at the start, if there are other members.
+const FIRST_LEADER_WAIT: Duration = Duration::from_secs(20);
 /// Delay between attempts to confirm leadership without a quorum.
 const LEAD_PAUSE: Duration = Duration::from_millis(100);
-/// A leader that has not reached a quorum for this long stops its coordinator.
-const QUORUM_TIMEOUT_MS: u64 = 2_000;
 
 /// A write that takes longer is logged.
 const SLOW_WRITE: Duration = Duration::from_secs(10);
@@ -120,8 +150,9 @@ pub struct RaftNode {
     settings: RaftSettings,
     writer: log_store::RaftLogWriter,
     feed: broadcast::Sender<AppliedCommand>,
-    /// Held shared by writers, and exclusively during a leadership transfer.
-    writes: RwLock<()>,
+    /// Held shared by whatever sends appends, and exclusively during a leadership transfer.
+    writes: Arc<RwLock<()>>,
+    contact: Arc<LeaderContact>,
 }
 
 impl RaftNode {
@@ -140,26 +171,8 @@ impl RaftNode {
             let writer = log.writer();
             let mut snapshots_due = machine.snapshots_due();
             let fresh = log.is_empty() && state.borrow().catalog.version == 0;
-            let config = Config {
-                cluster_name: "eddyline".into(),
-                heartbeat_interval: 100,
-                election_timeout_min: ELECTION_MAX_MS / 2,
-                election_timeout_max: ELECTION_MAX_MS,
-                snapshot_max_chunk_size: 1 << 20,
-                install_snapshot_timeout: 10_000,
-                snapshot_policy: SnapshotPolicy::LogsSinceLast(settings.snapshot_after),
-                max_in_snapshot_log_to_keep: 100,
-                purge_batch_size: 64,
-                enable_heartbeat: settings.has_others,
-                ..Config::default()
-            };
-            let config = Arc::new(
-                config.validate().map_err(|e| Error::internal(format!("raft settings: {e}")))?,
-            );
-            let network = network::RaftPeerFactory::new(LocalEndpoint::new(
-                Hello::new(&settings.cluster, settings.node),
-                settings.transport.clone(),
-            ));
+            let config = settings.library_config()?;
+            let network = network::RaftPeerFactory::new(settings.endpoint());
             let raft = Raft::new(settings.node, config, network, log, machine)
                 .await
                 .map_err(|e| fatal(&e))?;
@@ -183,7 +196,13 @@ impl RaftNode {
                     }
                 }
             }
-            Ok(RaftNode { raft, state, settings, writer, feed, writes: RwLock::default() })
+            let contact = Arc::new(LeaderContact::new(&settings));
+            let node =
+                RaftNode { raft, state, settings, writer, feed, writes: Arc::default(), contact };
+            if node.settings.has_others {
+                eddyline_env::spawn::task("elections", ElectionTimer::of(&node).run());
+            }
+            Ok(node)
         })
     }
 
@@ -195,7 +214,7 @@ impl RaftNode {
             let is_leader = {
                 let m = metrics.borrow_and_update();
                 m.running_state.as_ref().ok()?;
-                m.state.is_leader()
+                m.state.is_leader() && !self.contact.is_lost()
             };
             if is_leader && self.raft.ensure_linearizable().await.is_ok() {
                 let m = metrics.borrow().clone();
@@ -236,7 +255,7 @@ impl RaftNode {
             {
                 let metrics = self.raft.metrics();
                 let m = metrics.borrow();
-                let is_alone = m.millis_since_quorum_ack.is_some_and(|ms| ms > QUORUM_TIMEOUT_MS);
+                let is_alone = self.contact.is_lost();
                 if m.running_state.is_err()
                     || !m.state.is_leader()
                     || m.current_term != term
@@ -249,16 +268,29 @@ impl RaftNode {
         }
     }
 
-    /// Whether this node knows a leader, so that its state is at most a few heartbeats old.
+    /// Whether this node has just heard from a leader or, as the leader, from a quorum.
     pub fn is_current(&self) -> bool {
-        self.stats().leader.is_some()
+        self.stats().leader.is_some() && self.contact.is_recent()
+    }
+
+    /// Confirms with a quorum that this node leads. Returns [`MetaState::commands`] of a state
+    /// that has all that was committed before the call.
+    pub async fn read_index(&self) -> Result<u64> {
+        let _not_handed_over = self.writes.read().await;
+        let confirmed = self.raft.ensure_linearizable().await;
+        confirmed.map_err(|error| interrupted().with_detail(error.to_string()))?;
+        Ok(self.state.borrow().commands)
+    }
+
+    pub fn node_timeout(&self) -> Duration {
+        self.settings.transport.node_timeout()
     }
 
     /// Where the leader is, if it is known.
     pub fn leader_address(&self) -> Option<String> {
         let metrics = self.raft.metrics();
         let m = metrics.borrow();
-        let leader = m.current_leader?;
+        let leader = m.current_leader.filter(|_| !self.contact.is_lost())?;
         m.membership_config.membership().get_node(&leader).map(|node| node.addr.clone())
     }
 
@@ -370,7 +402,7 @@ impl RaftNode {
             // Only the disk can delay it.
             return lead.await;
         }
-        eddyline_env::clock::timeout(self.settings.election_timeout, lead)
+        clock::timeout(FIRST_LEADER_WAIT, lead)
             .await
             .unwrap_or_else(|| Err(Error::unavailable("no meta leader was elected in time")))
     }
@@ -444,7 +476,7 @@ impl RaftNode {
 
     /// Answers the group's messages; to be served by the node's RPC server.
     pub fn service(&self) -> RaftService {
-        RaftService::new(self.raft.clone())
+        RaftService::new(self.raft.clone(), self.contact.clone())
     }
 
     /// This node's number.

@@ -1,12 +1,14 @@
 //! Messages between the members of the Raft group, over the node-to-node RPC.
 
 use super::TypeConfig;
+use super::election::LeaderContact;
 use crate::cluster::leader::ClientOnlyHandler;
 use bytes::Bytes;
 use eddyline_protocol::codec;
 use eddyline_rpc::{LocalEndpoint, RpcHandler, RpcPeer};
 use eddyline_types::{Error, Result};
 use futures::future::BoxFuture;
+use openraft::Vote;
 use openraft::error::{
     InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, Unreachable,
 };
@@ -34,6 +36,8 @@ pub mod method {
     pub const SNAPSHOT: u32 = 0x102;
     /// Stand for election.
     pub const ELECT: u32 = 0x103;
+    /// Asks whether a member has a working leader. Release 027af10 rejects it.
+    pub const PRE_VOTE: u32 = 0x104;
 }
 
 /// Keeps one peer per member, because openraft asks for a new client for every vote and leadership
@@ -47,6 +51,16 @@ impl RaftPeerFactory {
     pub fn new(own: LocalEndpoint) -> Self {
         RaftPeerFactory { own, peers: BTreeMap::new() }
     }
+
+    pub fn peer(&mut self, target: u64, node: &BasicNode) -> RpcPeer {
+        let known = self.peers.remove(&target).filter(|peer| peer.address() == node.addr);
+        // Pin the node id, so that another node at that address cannot vote in its place.
+        let peer = known.unwrap_or_else(|| {
+            RpcPeer::new(&node.addr, self.own.clone().to(target), Arc::new(ClientOnlyHandler))
+        });
+        self.peers.insert(target, peer.clone());
+        peer
+    }
 }
 
 /// RPC client for one member.
@@ -59,13 +73,7 @@ impl RaftNetworkFactory<TypeConfig> for RaftPeerFactory {
     type Network = RaftPeer;
 
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> RaftPeer {
-        let known = self.peers.remove(&target).filter(|peer| peer.address() == node.addr);
-        // Pin the node id, so that another node at that address cannot vote in its place.
-        let peer = known.unwrap_or_else(|| {
-            RpcPeer::new(&node.addr, self.own.clone().to(target), Arc::new(ClientOnlyHandler))
-        });
-        self.peers.insert(target, peer.clone());
-        RaftPeer { target, peer }
+        RaftPeer { target, peer: self.peer(target, node) }
     }
 }
 
@@ -119,11 +127,19 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
 #[derive(Clone)]
 pub struct RaftService {
     raft: Raft<TypeConfig>,
+    contact: Arc<LeaderContact>,
 }
 
 impl RaftService {
-    pub(super) fn new(raft: Raft<TypeConfig>) -> Self {
-        RaftService { raft }
+    pub(super) fn new(raft: Raft<TypeConfig>, contact: Arc<LeaderContact>) -> Self {
+        RaftService { raft, contact }
+    }
+
+    /// Counts on arrival: a slow disk here is no fault of the leader.
+    fn note_leader(&self, vote: &Vote<u64>) {
+        if vote.leader_id.term >= self.raft.metrics().borrow().current_term {
+            self.contact.renew();
+        }
     }
 }
 
@@ -132,14 +148,25 @@ impl RpcHandler for RaftService {
         Box::pin(async move {
             let answer = match method {
                 method::APPEND => {
-                    codec::encode(&self.raft.append_entries(codec::decode(&payload)?).await)?
+                    let request: AppendEntriesRequest<TypeConfig> = codec::decode(&payload)?;
+                    self.note_leader(&request.vote);
+                    codec::encode(&self.raft.append_entries(request).await)?
                 }
-                method::VOTE => codec::encode(&self.raft.vote(codec::decode(&payload)?).await)?,
+                method::VOTE => {
+                    let response = self.raft.vote(codec::decode(&payload)?).await;
+                    if response.as_ref().is_ok_and(|response| response.vote_granted) {
+                        self.contact.renew();
+                    }
+                    codec::encode(&response)?
+                }
+                method::PRE_VOTE => codec::encode(&self.contact.has_leader(&self.raft))?,
                 method::ELECT => codec::encode(
                     &self.raft.trigger().elect().await.map_err(|e| super::fatal(&e))?,
                 )?,
                 method::SNAPSHOT => {
-                    codec::encode(&self.raft.install_snapshot(codec::decode(&payload)?).await)?
+                    let request: InstallSnapshotRequest<TypeConfig> = codec::decode(&payload)?;
+                    self.note_leader(&request.vote);
+                    codec::encode(&self.raft.install_snapshot(request).await)?
                 }
                 other => {
                     return Err(Error::internal(format!("the meta group has no method {other}")));

@@ -122,7 +122,7 @@ struct SlowSockets;
 #[async_trait::async_trait]
 impl SocketFactory for SlowSockets {
     async fn connect(&self, address: &str) -> std::io::Result<Socket> {
-        eddyline_env::clock::sleep(Duration::from_millis(super::ELECTION_MAX_MS)).await;
+        eddyline_env::clock::sleep(RaftSettings::default().election_timeout).await;
         let socket = tokio::net::TcpStream::connect(address).await?;
         socket.set_nodelay(true)?;
         Ok(Box::new(socket))

@@ -69,6 +69,11 @@ fn is_writer_lock(claim: &LockClaim) -> bool {
     matches!(claim, ((_, LockResource::Named(name)), false) if **name == *DEFINITION_LOCK)
 }
 
+/// See [`LocalLockGuard::mark_submitted`].
+fn is_own(holder: LockOwner, owner: LockOwner) -> bool {
+    holder == owner || holder == !owner
+}
+
 /// Whether a load includes a row.
 fn includes(load: &LockTag, row: &LockTag) -> bool {
     matches!((&load.1, &row.1), (LockResource::Load(rows), LockResource::Row(key)) if load.0 == row.0 && rows.binary_search(&key_hash(key)).is_ok())
@@ -94,15 +99,16 @@ impl LockTableState {
     /// exclusive waiters, and a row behind waiting loads, which would otherwise starve.
     fn blockers(&self, owner: LockOwner, (lockable, is_exclusive): &LockClaim) -> Vec<LockOwner> {
         if matches!(lockable.1, LockResource::Load(_)) {
-            return self.row_holders(lockable).filter(|holder| *holder != owner).collect();
+            return self.row_holders(lockable).filter(|holder| !is_own(*holder, owner)).collect();
         }
         let holders = self.holders.get(lockable).map_or(&[][..], Vec::as_slice);
-        let conflicting =
-            holders.iter().filter(|(holder, mode, _)| *holder != owner && (*mode || *is_exclusive));
+        let conflicting = holders
+            .iter()
+            .filter(|(holder, mode, _)| !is_own(*holder, owner) && (*mode || *is_exclusive));
         let mut blockers: Vec<LockOwner> = conflicting.map(|(holder, ..)| *holder).collect();
         if !is_exclusive
             && matches!(lockable.1, LockResource::Named(_))
-            && holders.iter().all(|(holder, ..)| *holder != owner)
+            && holders.iter().all(|(holder, ..)| !is_own(*holder, owner))
         {
             let is_ahead = |(other, claim): &(&LockOwner, &LockClaim)| {
                 **other != owner && claim.1 && claim.0 == *lockable
@@ -112,11 +118,11 @@ impl LockTableState {
         blockers.extend(
             self.loads
                 .iter()
-                .filter(|(holder, load)| *holder != owner && includes(load, lockable))
+                .filter(|(holder, load)| !is_own(*holder, owner) && includes(load, lockable))
                 .map(|(holder, _)| *holder),
         );
         let is_ahead = |load: &LockTag| {
-            includes(load, lockable) && self.row_holders(load).all(|holder| holder != owner)
+            includes(load, lockable) && self.row_holders(load).all(|holder| !is_own(holder, owner))
         };
         blockers.extend(
             self.waits.iter().filter(|(_, (load, _))| is_ahead(load)).map(|(waiter, _)| *waiter),
@@ -309,6 +315,18 @@ impl LocalLockGuard {
             state.release(self.owner, std::mem::replace(claim, stuck));
         }
         state.wake_waiters_of(self.owner);
+    }
+
+    /// The locks now wait only for a commit, and not for anything that their session does next. So
+    /// they move to an alias of their owner, which closes no cycle of waits.
+    pub fn mark_submitted(&mut self) {
+        let mut state = self.locks.state.lock();
+        for claim in &self.claims {
+            state.take(!self.owner, claim);
+            state.release(self.owner, claim.clone());
+        }
+        state.wake_waiters_of(self.owner);
+        self.owner = !self.owner;
     }
 
     /// Takes over the locks of another guard with the same owner.

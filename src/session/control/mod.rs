@@ -1,16 +1,18 @@
 //! What a session shares with the functions that its queries call: advisory locks, LISTEN and
 //! NOTIFY, and signals to other sessions.
 
+pub(crate) mod advisory_locks;
 mod notify;
 
 use crate::budget::ClientMemoryAccount;
 use crate::frontend::Frontend;
 use crate::outcome::Notice;
 use crate::registry::SessionEntry;
+use advisory_locks::HeldAdvisoryLock;
 use arrow::array::ArrayRef;
 use eddyline_env::spawn;
 use eddyline_protocol::function::Routine;
-use eddyline_serving::{CancelReason, LockGuard};
+use eddyline_serving::CancelReason;
 use eddyline_types::{Error, Result, SqlState};
 use notify::QueuedNotification;
 use parking_lot::Mutex;
@@ -40,12 +42,18 @@ pub(crate) struct ControlState {
     queued: HashSet<QueuedNotification>,
 }
 
-type SharedLockGuard = Arc<Mutex<LockGuard>>;
+type SharedLockGuard = Arc<HeldAdvisoryLock>;
 
 pub(crate) enum PendingAction {
     Lock(SharedLockGuard),
     Listen(Option<String>, bool),
     Notify(QueuedNotification, crate::budget::MemoryCharge),
+}
+
+impl PendingAction {
+    fn into_lock(self) -> Option<SharedLockGuard> {
+        if let PendingAction::Lock(held) = self { Some(held) } else { None }
+    }
 }
 
 impl SessionControl {
@@ -101,8 +109,13 @@ impl SessionControl {
     /// Returns a warning if notifications of a committed transaction may be lost.
     pub async fn end_transaction(&self, is_committed: bool) -> Vec<Notice> {
         self.state.lock().queued = HashSet::new();
-        let pending = std::mem::take(&mut self.state.lock().pending);
+        let mut pending = std::mem::take(&mut self.state.lock().pending);
+        let locks = pending.extract_if(.., |action| matches!(action, PendingAction::Lock(_)));
+        let locks = Vec::from_iter(locks.filter_map(PendingAction::into_lock));
         let sent = if is_committed { self.commit(pending).await } else { Ok(()) };
+        if !locks.is_empty() {
+            Box::pin(advisory_locks::release(&self.frontend, locks)).await;
+        }
         sent.err()
             .map(|error| {
                 Notice::warning(

@@ -125,7 +125,9 @@ impl SessionControl {
         let is_alone = frontend.node() == NodeId::default();
         for item in pending {
             match item {
-                PendingAction::Lock(_) => {}
+                PendingAction::Lock(held) => {
+                    super::advisory_locks::release(frontend, vec![held]).await
+                }
                 PendingAction::Listen(Some(channel), true) => {
                     self.entry.inbox().set_channels(|all| all.extend([channel]));
                     if !is_alone {

@@ -5,6 +5,7 @@ pub(crate) mod caches;
 use crate::audit::AuditLog;
 use crate::budget::ClientMemoryBudget;
 use crate::client::{CancelKey, DATABASE, SessionInfo, SessionOptions};
+use crate::control::advisory_locks::AdvisoryRecords;
 use crate::ddl_executor::DdlExecutor;
 use crate::frontend::caches::NotificationRelay;
 use crate::meta_client::MetaClient;
@@ -120,6 +121,7 @@ struct FrontendInner {
     asynchronous_commits: AsynchronousCommits,
     projections: Arc<DatabaseCatalogs>,
     relay: NotificationRelay,
+    advisory_records: AdvisoryRecords,
     shared_plans: SharedPlans,
     /// By user. Each REST request opens a session, and building its variables would take longer
     /// than a lookup.
@@ -175,6 +177,7 @@ impl Frontend {
             asynchronous_commits: AsynchronousCommits::default(),
             projections: Arc::default(),
             relay: NotificationRelay::default(),
+            advisory_records: AdvisoryRecords::default(),
             shared_plans: SharedPlans::default(),
             default_variables: Default::default(),
         };
@@ -263,6 +266,10 @@ impl Frontend {
 
     pub(crate) fn relay(&self) -> &NotificationRelay {
         &self.inner.relay
+    }
+
+    pub(crate) fn advisory_records(&self) -> &AdvisoryRecords {
+        &self.inner.advisory_records
     }
 
     /// An empty lock guard for a session.
@@ -384,7 +391,7 @@ impl Frontend {
         &self.inner.logins
     }
 
-    pub(crate) fn dml(&self) -> &Arc<dyn DmlSink> {
+    pub fn dml(&self) -> &Arc<dyn DmlSink> {
         &self.inner.dml
     }
 
@@ -491,6 +498,10 @@ impl SystemState for FrontendSystemState {
 
     fn delays(&self) -> Vec<eddyline_protocol::delay::StageDelay> {
         self.system.delays()
+    }
+
+    fn clock_fault(&self) -> Option<String> {
+        self.system.clock_fault()
     }
 
     fn meta_lost_at(&self) -> Option<u64> {

@@ -1,20 +1,22 @@
-//! Advisory locks. In a cluster they are named locks on one hidden table, so all frontends share
-//! them.
+//! Advisory locks. In a cluster their waiters queue for named locks on one hidden table, and the
+//! meta log records the holders.
 
 use super::void;
+use crate::control::advisory_locks::{self, HeldAdvisoryLock};
 use crate::control::{PendingAction, SessionControl};
 use crate::internal::internal_table;
 use crate::write::locks;
 use arrow::array::BinaryArray;
 use arrow::datatypes::DataType;
 use eddyline_protocol::Catalog;
+use eddyline_protocol::advisory::AdvisoryLock;
 use eddyline_protocol::catalog::REQUESTS_SCHEMA;
 use eddyline_protocol::control::LockTarget;
 use eddyline_serving::LockGuard;
 use eddyline_system::functions::{number, volatile};
 use eddyline_system::{ScalarUDF, ScalarValue};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
-use parking_lot::Mutex;
+use futures::FutureExt;
 use std::sync::Arc;
 
 const TABLE: &str = "advisory_locks";
@@ -58,25 +60,11 @@ impl SessionControl {
     }
 
     async fn lock(&self, name: Vec<u8>, request: AdvisoryLockMode) -> Result<bool> {
-        let mut held = self.frontend.no_locks(self.advisory_owner());
-        let home = if matches!(held, LockGuard::Local(_)) {
-            ObjectId(0)
-        } else {
-            internal_table(&self.frontend, TABLE).await?.id
-        };
-        let names = BinaryArray::from_iter_values([&name]);
-        let target = if request.is_exclusive {
-            LockTarget::Exclusive(&names)
-        } else {
-            LockTarget::Shared(&names)
-        };
-        if request.waits {
-            let millis = self.state.lock().lock_timeout_ms;
-            locks::wait(&mut held, home, target, millis).await?;
-        } else if !held.try_lock(home, target).await? {
+        let millis = self.state.lock().lock_timeout_ms;
+        let Some(held) = locks::within_timeout(millis, self.acquire(&name, request)).await? else {
             return Ok(false);
-        }
-        let held = Arc::new(Mutex::new(held));
+        };
+        let held = Arc::new(held);
         if request.ends_with_transaction {
             return self.defer(PendingAction::Lock(held)).await.map(|()| true);
         }
@@ -84,13 +72,48 @@ impl SessionControl {
         Ok(true)
     }
 
-    fn unlock(&self, name: Vec<u8>, is_exclusive: bool) -> bool {
-        let (mut state, key) = (self.state.lock(), (name, is_exclusive));
-        let was_held = state.advisory.get_mut(&key).and_then(Vec::pop).is_some();
+    async fn acquire(
+        &self,
+        name: &[u8],
+        request: AdvisoryLockMode,
+    ) -> Result<Option<HeldAdvisoryLock>> {
+        let AdvisoryLockMode { waits, is_exclusive, .. } = request;
+        let owner = self.advisory_owner();
+        let mut guard = self.frontend.no_locks(owner);
+        let is_local = matches!(guard, LockGuard::Local(_));
+        let home =
+            if is_local { ObjectId(0) } else { internal_table(&self.frontend, TABLE).await?.id };
+        let names = BinaryArray::from_iter_values([name]);
+        let target =
+            if is_exclusive { LockTarget::Exclusive(&names) } else { LockTarget::Shared(&names) };
+        if waits {
+            guard.lock(home, target).await?;
+        } else if !guard.try_lock(home, target).await? {
+            return Ok(None);
+        }
+        let mut held = HeldAdvisoryLock::new(guard);
+        if is_local || self.frontend.catalog().is_upgrading() {
+            return Ok(Some(held));
+        }
+        let lock =
+            AdvisoryLock { name: name.to_vec(), is_exclusive, node: self.frontend.node(), owner };
+        Ok(self.record_advisory_lock(&mut held, lock, waits).await?.then_some(held))
+    }
+
+    fn unlock(&self, name: Vec<u8>, is_exclusive: bool) -> Result<bool> {
+        self.check_advisory_locks()?;
+        let key = (name, is_exclusive);
+        let mut state = self.state.lock();
+        let held = state.advisory.get_mut(&key).and_then(Vec::pop);
         if state.advisory.get(&key).is_some_and(Vec::is_empty) {
             state.advisory.remove(&key);
         }
-        was_held
+        drop(state);
+        held.map_or(Ok(false), |held| self.release(vec![held]).map(|()| true))
+    }
+
+    fn release(&self, locks: Vec<Arc<HeldAdvisoryLock>>) -> Result<()> {
+        self.block_on(advisory_locks::release(&self.frontend, locks).map(Ok))
     }
 }
 
@@ -117,13 +140,15 @@ pub(super) fn functions(control: &Arc<SessionControl>) -> Vec<ScalarUDF> {
         }
         let own = control.clone();
         all.push(volatile(&format!("pg_advisory_unlock{suffix}"), DataType::Boolean, move |row| {
-            Ok(own.lock_name(row)?.map(|name| own.unlock(name, is_exclusive).into()))
+            own.lock_name(row)?
+                .map(|name| own.unlock(name, is_exclusive).map(Into::into))
+                .transpose()
         }));
     }
     let own = control.clone();
     all.push(volatile("pg_advisory_unlock_all", DataType::Utf8, move |_| {
-        own.state.lock().advisory.clear();
-        Ok(void())
+        let all = std::mem::take(&mut own.state.lock().advisory);
+        own.release(all.into_values().flatten().collect()).map(|()| void())
     }));
     all
 }

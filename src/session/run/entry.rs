@@ -5,6 +5,7 @@ use super::lookup::KeyLookupRows;
 use crate::deadline::StatementDeadline;
 use crate::outcome::StatementOutcome;
 use crate::panic_guard::contained_future;
+use crate::read_consistency::Access;
 use crate::session::Session;
 use crate::statement::{PreparedStatement, SessionStatement};
 use arrow::array::{ArrayRef, RecordBatch};
@@ -148,11 +149,14 @@ impl Session {
             let _timer = self.timer("insert");
             let _deadline =
                 StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
-            let result = contained_future(
-                self.protocol(),
-                crate::run::copy::insert(self, table, columns, rows, &cancel),
-            )
-            .await;
+            let protocol = self.protocol();
+            let work = async {
+                self.synchronize(Access::Write, &cancel).await?;
+                self.forget_conditions();
+                crate::run::copy::insert(self, table, columns, rows, &cancel).await
+            };
+            let result = contained_future(protocol, work).await;
+            self.publish(Access::Write).await;
             self.entry.finish(&self.transaction);
             result
         })
@@ -172,11 +176,14 @@ impl Session {
             let _timer = self.timer("insert");
             let _deadline =
                 StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
-            let result = contained_future(
-                self.protocol(),
-                idempotency::insert(self, table, columns, rows, request, &cancel),
-            )
-            .await;
+            let protocol = self.protocol();
+            let work = async {
+                self.synchronize(Access::Write, &cancel).await?;
+                self.forget_conditions();
+                idempotency::insert(self, table, columns, rows, request, &cancel).await
+            };
+            let result = contained_future(protocol, work).await;
+            self.publish(Access::Write).await;
             self.entry.finish(&self.transaction);
             result
         })

@@ -1,5 +1,6 @@
 //! Batched primary key lookups that bypass SQL planning.
 
+use crate::read_consistency::Access;
 use crate::session::Session;
 use crate::write::pin::{pin, stale_warnings};
 use arrow::array::{Array, ArrayRef, RecordBatch};
@@ -41,11 +42,14 @@ pub(crate) async fn epoch_of(
     relation: &Relation,
     cancel: &CancelToken,
 ) -> Result<Option<Epoch>> {
+    session.synchronize(Access::Read, cancel).await?;
     check_readable(session, relation)?;
     if relation.table.is_none() {
         return Ok(None);
     }
-    pin(session, &[relation.id], cancel).await?.epoch(relation.id).map(Some)
+    let epoch = pin(session, &[relation.id], cancel).await?.epoch(relation.id)?;
+    session.publish(Access::Read).await;
+    Ok(Some(epoch))
 }
 
 /// `key` has one array per column of `relation.key`; NULL matches nothing. Returns `None` if the
@@ -57,8 +61,10 @@ pub(crate) async fn lookup(
     columns: &[usize],
     cancel: &CancelToken,
 ) -> Result<Option<KeyLookupRows>> {
+    session.synchronize(Access::Read, cancel).await?;
     check_readable(session, relation)?;
     let point = pin(session, &[relation.id], cancel).await?;
+    session.publish(Access::Read).await;
     let reader = RelationReader::new(&point, relation.id)?;
     let stored = reader.desc().key_columns();
     let in_order = stored

@@ -21,6 +21,7 @@ use crate::failures;
 use crate::outcome::{CommandTag, Notice, StatementOutcome};
 use crate::plan_validity::PlanDependencies;
 use crate::prepared::BindEnvironment;
+use crate::read_consistency::Access;
 use crate::session::Session;
 use crate::statement::{PreparedStatement, ends_failure};
 use crate::write::retry::{RetryReason, Retryable, StatementStart, with_retries};
@@ -44,6 +45,9 @@ pub(crate) async fn run(
     check_parameters(prepared, parameters)?;
     session.apply_setting_changes()?;
     session.publish_modes()?;
+    let access = Access::of(&prepared.plan);
+    session.synchronize(access, cancel).await?;
+    session.control.check_advisory_locks()?;
     let version = session.frontend.catalog().version;
     let catalog = session.view.stored();
     let bound = match prepared.current_plan(session) {
@@ -67,6 +71,7 @@ pub(crate) async fn run(
         StatementRun { session, prepared, parameters, bound, catalog: Some(catalog), start };
     let done = with_retries(&mut statement, cancel).await;
     let StatementRun { session, bound, .. } = statement;
+    session.publish(access).await;
     let ignored = prepared.statement.parsed().ignored_options();
     if prepared.statement.parsed().recomputes_view() {
         return failures::of_verification(session, &bound, done);
@@ -97,6 +102,7 @@ impl Retryable for StatementRun<'_> {
             self.catalog = Some(self.session.view.stored());
             self.bound = self.prepared.rebound(self.session)?;
         }
+        self.session.forget_conditions();
         self.session.dependencies = self.catalog.take().map(PlanDependencies::new);
         let done = match &*self.bound {
             // Bypass `dispatch`, whose future is as large as that of its largest statement.

@@ -198,7 +198,8 @@ pub(crate) async fn discard(
         session.control.reset();
     }
     if what != DiscardTarget::Temporary {
-        session.numbers = Session::new_sequences(&session.frontend, &session.view);
+        session.numbers =
+            Session::new_sequences(&session.frontend, &session.view, &session.conditions);
     }
     if what != DiscardTarget::Sequences {
         let coordinator = session.frontend.coordinator().clone();

@@ -59,7 +59,7 @@ pub(crate) async fn follow(
         FeedBegin::Oldest => FeedStart::Oldest(start),
         FeedBegin::Epoch(epoch) => FeedStart::After(Epoch(epoch)),
         FeedBegin::Timestamp(millis) => {
-            let after = Epoch(Epoch::from_millis(millis.min(u64::MAX >> 17) + 1).0 - 1);
+            let after = catalog.epoch_at(millis).end_of_millis(millis);
             // Epochs may be ahead of the clock: a later moment is accepted if it is committed.
             let newest = session
                 .frontend

@@ -22,6 +22,7 @@ use crate::statement::{NamedStatement, PreparedStatement, SessionStatement};
 use crate::transaction::{SessionTransaction, TransactionStatus};
 use crate::variable_specs::NO_ROLE;
 use crate::variables::SessionVariables;
+use crate::write::conditions::CommitConditions;
 use arrow::datatypes::SchemaRef;
 use caches::{PlanCache, WireStatements};
 use eddyline_env::clock;
@@ -82,6 +83,8 @@ pub struct Session {
     pub(crate) pending_copy: Option<(SessionStatement, Arc<Catalog>)>,
     /// The frontiers already read, to detect a rollback past them.
     pub(crate) seen: BTreeMap<JobId, Frontier>,
+    /// What the open transaction, or the running statement, has relied on.
+    pub(crate) conditions: Arc<CommitConditions>,
     /// Latency histograms by statement kind, cached because a lookup by labels costs as much as a
     /// point read.
     times: Vec<(&'static str, metrics::Histogram)>,
@@ -141,11 +144,13 @@ impl Session {
             frontend.projections().clone(),
             database,
         ));
+        let conditions = Arc::default();
         Ok(Session {
             control: Arc::new(SessionControl::new(frontend.clone(), entry.clone())),
             notices: Vec::new(),
             account: frontend.budget().account(&entry.options().user),
-            numbers: Session::new_sequences(&frontend, &view),
+            numbers: Session::new_sequences(&frontend, &view, &conditions),
+            conditions,
             view,
             temporary: crate::temporary::schema_name(frontend.node()),
             frontend,
@@ -169,10 +174,12 @@ impl Session {
     pub(crate) fn new_sequences(
         frontend: &Frontend,
         catalog: &Arc<SessionCatalog>,
+        conditions: &Arc<CommitConditions>,
     ) -> Arc<SessionSequences> {
         Arc::new(SessionSequences::new(Arc::new(SessionSequenceAllocator {
             catalog: catalog.clone(),
             sequence_cache: frontend.sequence_cache().clone(),
+            conditions: conditions.clone(),
         })))
     }
 
@@ -337,6 +344,7 @@ impl Session {
 
     /// Begins the implicit transaction of a multi-statement query, or of the messages up to a Sync.
     pub fn begin_text(&mut self) {
+        self.forget_conditions();
         self.begin_autocommit();
     }
 

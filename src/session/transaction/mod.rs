@@ -48,8 +48,6 @@ pub struct SessionTransaction {
     pub(crate) snapshot: Option<ReadPoint>,
     /// The read set for SERIALIZABLE.
     pub(crate) read_log: Option<Arc<ReadLog>>,
-    /// Tables that it has read ahead of their last checkpoint.
-    pub(crate) read_early: BTreeSet<ObjectId>,
     pub deferred: DeferredConstraints,
     /// The ID under which it stages relations, assigned on first use.
     pub staging: Option<u64>,

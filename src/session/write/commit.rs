@@ -12,7 +12,7 @@ use eddyline_env::failpoint;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::control::DmlChanges;
 use eddyline_serving::{CancelToken, LockGuard};
-use eddyline_types::{Epoch, Error, JobId, ObjectId, Result, SqlState};
+use eddyline_types::{Epoch, Error, ObjectId, Result, SqlState};
 use std::collections::BTreeMap;
 
 /// Fails where a test has asked for it.
@@ -74,6 +74,7 @@ pub(crate) async fn end_block(
         }
     };
     let is_committed = committed.is_ok() && !has_failed;
+    session.forget_conditions();
     session.variables.end(is_committed);
     session.cursors.retain(|_, cursor| cursor.is_held());
     let mut notices = session.control.end_transaction(is_committed).await;
@@ -114,39 +115,8 @@ async fn prepare(session: &mut Session, cancel: &CancelToken) -> Result<()> {
             || parents.chain(catalog.referencing(table).map(|(child, _)| child.id)).any(is_written)
     };
     // Constraints and DDL must hold after a crash too.
-    settle_asynchronous(
-        &session.frontend,
-        |table| !is_written(table) && was_checked(table),
-        cancel,
-    )
-    .await?;
-    if session.transaction.changes().is_empty() {
-        return Ok(());
-    }
-    // What is written may depend on what was read, so it must not survive a crash without it. A
-    // table's own epochs are committed in order.
-    for table in session
-        .transaction
-        .read_early
-        .iter()
-        .filter(|table| session.transaction.changes().of(**table).is_none())
-    {
-        let Some(read) = session
-            .seen
-            .get(&JobId::from(*table))
-            .filter(|_| session.view.stored().relations.contains_key(table))
-        else {
-            continue;
-        };
-        cancel
-            .race(session.frontend.coordinator().wait_committed(
-                (*table).into(),
-                read.generation,
-                read.collected,
-            ))
-            .await?;
-    }
-    Ok(())
+    settle_asynchronous(&session.frontend, |table| !is_written(table) && was_checked(table), cancel)
+        .await
 }
 
 async fn commit(

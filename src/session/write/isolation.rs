@@ -11,6 +11,7 @@ use super::request::settle_asynchronous;
 use crate::session::Session;
 use crate::session_catalog::StoredView;
 use arrow::array::BinaryArray;
+use eddyline_protocol::Relation;
 use eddyline_protocol::control::LockTarget;
 use eddyline_protocol::{Catalog, ColumnDef, RelationKind};
 use eddyline_serving::pin::MissingValue;
@@ -86,15 +87,44 @@ pub(crate) async fn snapshot(
         return Err(failure("a relation that is newer than the snapshot")
             .with_hint("Run the transaction again."));
     }
-    let missing = missing_values(
-        transaction.snapshot.as_ref().unwrap_or(&now).catalog(),
-        &session.frontend.catalog(),
-        reads,
-    )?;
+    let then = transaction.snapshot.as_ref().unwrap_or(&now).catalog();
+    check_names(then, &session.frontend.catalog(), reads)?;
+    let missing = missing_values(then, &session.frontend.catalog(), reads)?;
     Ok(point
         .with_missing_values(missing)
         .logged(transaction.read_log.clone())
         .with_changes(transaction.changes().clone()))
+}
+
+/// Fails if a name that a statement may have used meant something else in the snapshot. A plan does
+/// not name its views, so any whose stored inputs it reads counts.
+fn check_names(then: &Catalog, now: &Catalog, reads: &[ObjectId]) -> Result<()> {
+    if then.version == now.version {
+        return Ok(());
+    }
+    let may_be_read = |relation: &Relation| match relation.kind() {
+        RelationKind::View => {
+            let is_stored =
+                |id: &ObjectId| now.relations.get(id).is_some_and(|r| r.table.is_some());
+            let mut inputs = relation.depends_on.iter().filter(|id| is_stored(id));
+            inputs.all(|id| reads.contains(id))
+        }
+        _ => reads.contains(&relation.id),
+    };
+    let has_new_meaning = |new: &Relation| {
+        let old = then.find(&new.schema_name, &new.name);
+        old.is_some_and(|old| {
+            old.id != new.id || new.kind() == RelationKind::View && old.depends_on != new.depends_on
+        })
+    };
+    let mut changed = now.relations.changes_since(&then.relations).filter_map(|(_, new)| new);
+    match changed
+        .find(|new| !now.staged.contains_key(&new.id) && may_be_read(new) && has_new_meaning(new))
+    {
+        Some(new) => Err(failure(&format!("concurrent replacement of \"{}\"", new.name))
+            .with_hint("Run the transaction again.")),
+        None => Ok(()),
+    }
 }
 
 /// The values that ADD COLUMN has given to the rows of a snapshot since it was taken.

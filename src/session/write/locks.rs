@@ -22,20 +22,16 @@ pub fn none(session: &Session) -> LockGuard {
 }
 
 /// Waits for a lock, for at most `millis` unless that is 0.
-pub(crate) async fn wait(
-    locks: &mut LockGuard,
-    table: ObjectId,
-    target: LockTarget<'_>,
+pub(crate) async fn within_timeout<T>(
     millis: u64,
-) -> Result<()> {
+    lock: impl Future<Output = Result<T>>,
+) -> Result<T> {
     let late = || {
         Err(Error::user(SqlState::LOCK_NOT_AVAILABLE, "canceling statement due to lock timeout"))
     };
     match millis {
-        0 => locks.lock(table, target).await,
-        millis => clock::timeout(Duration::from_millis(millis), locks.lock(table, target))
-            .await
-            .unwrap_or_else(late),
+        0 => lock.await,
+        millis => clock::timeout(Duration::from_millis(millis), lock).await.unwrap_or_else(late),
     }
 }
 
@@ -59,7 +55,9 @@ pub async fn take(
         .coordinator()
         .request(MetaRequest::RequestBarrier { job: table.into() })
         .await?;
-    cancel.race(wait(locks, table, target, session.variables.millis("lock_timeout"))).await?;
+    cancel
+        .race(within_timeout(session.variables.millis("lock_timeout"), locks.lock(table, target)))
+        .await?;
     // It may have been DDL on another frontend.
     session.frontend.coordinator().catch_up().await;
     check_plan(session, table, true).map(|()| true)

@@ -15,6 +15,7 @@ pub mod catalog_changes;
 pub(crate) mod checks;
 pub mod commit;
 pub(crate) mod compound;
+pub(crate) mod conditions;
 pub mod constraints;
 pub(crate) mod isolation;
 pub mod locks;

@@ -109,6 +109,7 @@ pub fn latest(session: &Session, reads: &[ObjectId]) -> Result<ReadPoint> {
         reads,
         ReadFreshness::Latest,
     )?;
+    session.conditions.note_reads(&point, reads);
     Ok(point.with_changes(session.transaction.changes().clone()))
 }
 
@@ -138,6 +139,7 @@ async fn pin_at(
         pin_installed(frontend, || frontend.serving().pin_in(&view, reads, freshness), cancel)
             .await?;
     check_not_replaced(&point, reads)?;
+    session.conditions.note_reads(&point, reads);
     // A pooled connection outlives the relations that it reads.
     if session.seen.len() > 2 * point.catalog().relations.len() && !session.transaction.is_open() {
         session.seen.retain(|job, _| point.catalog().relations.contains_key(&ObjectId::from(*job)));
@@ -150,19 +152,6 @@ async fn pin_at(
             committed: frontier.committed.max(point.committed(*id)),
             ..frontier
         };
-        let is_written_by_sessions = || {
-            point
-                .catalog()
-                .relations
-                .get(id)
-                .is_some_and(|r| r.kind() == RelationKind::Table && r.spec().is_none())
-        };
-        if read.collected > read.committed
-            && session.transaction.is_open()
-            && is_written_by_sessions()
-        {
-            session.transaction.read_early.insert(*id);
-        }
         let before = session.seen.insert(job, read);
         if let Some(before) =
             before.filter(|b| b.generation != frontier.generation && b.collected > b.committed)

@@ -3,12 +3,15 @@
 
 use super::abandoned::AbandonedCommit;
 use super::commit::fail_point;
+use super::conditions::{self, UnsettledReads};
 use super::retry::{RetryReason, Retryable, with_retries};
 use crate::budget::MemoryCharge;
 use crate::frontend::Frontend;
+use crate::read_consistency::Access;
 use crate::session::Session;
 use eddyline_env::{clock, random, spawn};
 use eddyline_protocol::ErrorRecord;
+use eddyline_protocol::advisory::AdvisoryChange;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::control::{DmlChanges, WriteReceipt};
 use eddyline_raft_meta::{MetaReply, MetaRequest};
@@ -64,11 +67,6 @@ impl CommitRequest {
     /// A durable write that needs no locks.
     pub fn unlocked(table: ObjectId, changes: DmlChanges) -> Self {
         CommitRequest { rows: vec![(table, changes)], ..CommitRequest::default() }
-    }
-
-    /// Whether the rows are for an open gate, and so valid in its generation only.
-    fn is_gated(&self) -> bool {
-        self.rows.iter().any(|(_, changes)| changes.generation.is_some())
     }
 
     /// Puts the tables that temporal joins look up first. If no order does, reads the spilled rows
@@ -153,7 +151,7 @@ impl CommitRequest {
             ));
         }
         if jobs.is_empty() && self.catalog_changes.is_empty() {
-            return Ok(None);
+            return conditions::check_empty_write(session, cancel).await.map(|()| None);
         }
         if !self.rows.is_empty() {
             cancel.check_deadline()?;
@@ -167,6 +165,8 @@ impl CommitRequest {
         self.rows.iter_mut().for_each(|(_, changes)| {
             changes.is_asynchronous = self.level == CommitLevel::Visible && self.spilled.is_empty()
         });
+        let needs_gate = !self.catalog_changes.is_empty() || !self.spilled.is_empty();
+        let early_reads = conditions::attach(session, &mut self.rows, !needs_gate, cancel).await?;
         let sent_rows = self
             .rows
             .first()
@@ -176,27 +176,12 @@ impl CommitRequest {
             request: self,
             jobs: &jobs,
             gate: None,
+            is_gate_open: false,
+            early_reads,
             is_indivisible: memory.is_some(),
             if_abandoned: sent_rows.unwrap_or(AbandonedCommit::Catalog),
         };
-        let committed = async {
-            if jobs.is_empty() {
-                let changes = std::mem::take(&mut submission.request.catalog_changes);
-                return session
-                    .frontend
-                    .coordinator()
-                    .change_catalog(CatalogChange::Batch(changes))
-                    .await
-                    .map(|()| None);
-            }
-            let receipt = with_retries(&mut submission, cancel).await?;
-            if let Some(token) = submission.gate.filter(|_| !submission.request.spilled.is_empty())
-            {
-                return Box::pin(submission.commit_spilled(token, cancel)).await;
-            }
-            submission.wait(&receipt, cancel).await.map(|()| readable_epoch(session, &receipt))
-        };
-        let result = committed.await;
+        let result = submission.submit(cancel).await;
         let proves_rollback = |error: &Error| {
             error.kind() == ErrorKind::User || error.sqlstate() == SqlState::SERIALIZATION_FAILURE
         };
@@ -254,6 +239,10 @@ struct CommitSubmission<'a> {
     jobs: &'a BTreeSet<JobId>,
     /// The token of the commit gate that may be open. It is aborted on drop.
     gate: Option<u64>,
+    /// The rows are then valid in the gate's generation only.
+    is_gate_open: bool,
+    /// The reads whose generation the rows name.
+    early_reads: UnsettledReads,
     /// It must pass in one epoch.
     is_indivisible: bool,
     /// What the locks wait for if this is dropped with them and without a gate, as when its client
@@ -281,8 +270,9 @@ impl Retryable for CommitSubmission<'_> {
     type Output = WriteReceipt;
 
     async fn attempt(&mut self, cancel: &CancelToken) -> Result<WriteReceipt> {
-        let (coordinator, request) = (self.session.frontend.coordinator(), &mut self.request);
-        let is_gated = request.is_gated();
+        let coordinator = self.session.frontend.coordinator();
+        let request = &mut self.request;
+        let is_gated = self.is_gate_open;
         if self.jobs.len() > 1 && !is_gated {
             cancel
                 .race(coordinator.request(MetaRequest::Colocate { jobs: self.jobs.clone() }))
@@ -316,6 +306,7 @@ impl Retryable for CommitSubmission<'_> {
                     .find(|(job, _)| *job == JobId::from(*table))
                     .map(|(_, generation)| *generation);
             }
+            self.is_gate_open = !request.rows.is_empty();
             fail_point("rows")?;
         }
         match &mut request.locks {
@@ -328,15 +319,49 @@ impl Retryable for CommitSubmission<'_> {
     }
 
     async fn retry_reason(&mut self, error: &Error) -> Option<RetryReason> {
-        RetryReason::of(error, RetryReason::DomainSplit).filter(|reason| match reason {
+        let reason = RetryReason::of(error, RetryReason::DomainSplit)?;
+        if reason == RetryReason::DomainSplit {
             // The rows may also have overtaken the barrier that announces the merge.
-            RetryReason::DomainSplit => self.jobs.len() > 1,
-            _ => !self.request.is_gated(),
-        })
+            return (self.jobs.len() > 1).then_some(reason);
+        }
+        if !self.early_reads.is_empty() {
+            // The rows hold in a later generation only if what they were computed from survived.
+            let reads = std::mem::take(&mut self.early_reads);
+            reads.settle(self.session, &self.session.entry.cancel()).await.ok()?;
+            self.request.rows.iter_mut().for_each(|(_, changes)| changes.generation = None);
+        }
+        (!self.is_gate_open).then_some(reason)
     }
 }
 
 impl CommitSubmission<'_> {
+    async fn submit(&mut self, cancel: &CancelToken) -> Result<Option<Epoch>> {
+        let coordinator = self.session.frontend.coordinator();
+        let epoch = if self.jobs.is_empty() {
+            coordinator.change_catalog(CatalogChange::Batch(self.take_changes())).await?;
+            None
+        } else {
+            let receipt = with_retries(self, cancel).await?;
+            match self.gate.filter(|_| !self.request.spilled.is_empty()) {
+                Some(token) => Box::pin(self.commit_spilled(token, cancel)).await?,
+                None => {
+                    self.wait(&receipt, cancel).await?;
+                    readable_epoch(self.session, &receipt)
+                }
+            }
+        };
+        self.session.publish(Access::Write).await;
+        Ok(epoch)
+    }
+
+    /// The catalog changes, which require the session's advisory locks.
+    fn take_changes(&mut self) -> Vec<CatalogChange> {
+        let mut changes = std::mem::take(&mut self.request.catalog_changes);
+        let locks = self.session.control.recorded_advisory_locks();
+        changes.extend((!locks.is_empty()).then(|| AdvisoryChange::Require(locks).into()));
+        changes
+    }
+
     /// Sends the spilled rows through the open gate, and closes it.
     async fn commit_spilled(&mut self, token: u64, cancel: &CancelToken) -> Result<Option<Epoch>> {
         let coordinator = self.session.frontend.coordinator();
@@ -351,10 +376,7 @@ impl CommitSubmission<'_> {
             let epoch = cancel.race(self.write_parts()).await?;
             fail_point("catalog")?;
             coordinator
-                .request(MetaRequest::CloseGate {
-                    token,
-                    changes: Some(std::mem::take(&mut self.request.catalog_changes)),
-                })
+                .request(MetaRequest::CloseGate { token, changes: Some(self.take_changes()) })
                 .await?;
             self.gate = None;
             Ok(epoch)
@@ -396,7 +418,7 @@ impl CommitSubmission<'_> {
         self.request.rows.clear();
         if let Some(token) = self.gate {
             fail_point("catalog")?;
-            let changes = std::mem::take(&mut self.request.catalog_changes);
+            let changes = self.take_changes();
             // A difference takes as long as its rows need.
             let has_difference = rewires(&changes);
             let closing = frontend

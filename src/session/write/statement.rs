@@ -3,6 +3,7 @@
 
 use self::ReadValidity::{Stale, Valid};
 use super::bulk::{self, BulkOutcome, BulkWrite, WriteChecks};
+use super::conditions;
 use super::pin::{latest, pin, pin_newest, read_of, stale_warnings};
 use super::request::{CommitLevel, CommitRequest};
 use super::{commit, constraints, isolation, locks};
@@ -447,27 +448,25 @@ pub(crate) async fn insert(
         pin(session, &[table.id], cancel).await?;
     }
     let (mut held, on_duplicate) = (locks::none(session), session.on_duplicate(table));
-    let done = if on_duplicate == OnDuplicate::Overwrite
-        && (may_replace || !table.has_primary_key())
-    {
-        let done = from_rows(table, DmlKind::Insert, rows.clone(), None, cancel)?;
-        let keys =
-            touched(table, &latest(session, &[table.id])?.relation(table.id)?.1, &done.changes)?;
-        lock_written(session, &mut held, table, &done.changes, keys.as_ref(), cancel).await?;
-        done
-    } else {
-        let insertion = InsertRequest {
-            table: table.id,
-            rows,
-            on_conflict: None,
-            on_duplicate,
-            may_replace,
-            parameters: &[],
-            returning: None,
-            cancel,
+    let done =
+        if on_duplicate == OnDuplicate::Overwrite && (may_replace || !table.has_primary_key()) {
+            let done = from_rows(table, DmlKind::Insert, rows.clone(), None, cancel)?;
+            let keys = touched(table, &latest(session, &[])?.relation(table.id)?.1, &done.changes)?;
+            lock_written(session, &mut held, table, &done.changes, keys.as_ref(), cancel).await?;
+            done
+        } else {
+            let insertion = InsertRequest {
+                table: table.id,
+                rows,
+                on_conflict: None,
+                on_duplicate,
+                may_replace,
+                parameters: &[],
+                returning: None,
+                cancel,
+            };
+            resolve(session, table, insertion, &mut held).await?
         };
-        resolve(session, table, insertion, &mut held).await?
-    };
     Ok((done.affected, write(session, table, done.changes, held, cancel).await?))
 }
 
@@ -489,10 +488,13 @@ pub(crate) async fn write(
     cancel: &CancelToken,
 ) -> Result<Option<Epoch>> {
     if changes.is_empty() {
+        session.conditions.note_empty_write();
         if session.transaction.is_open() {
             session.transaction.keep(held);
+            return Ok(None);
         }
-        return Ok(None);
+        drop(held);
+        return conditions::check_empty_write(session, cancel).await.map(|()| None);
     }
     let catalog = session.view.stored();
     let table = current(&catalog, table)?;

@@ -238,6 +238,8 @@ fn check_change(binder: &Binder<'_>, change: &CatalogChange) -> Result<()> {
         | CatalogChange::PauseSources { .. }
         | CatalogChange::SetFailedJob(..)
         | CatalogChange::SetFaults(_)
+        | CatalogChange::Advisory(_)
+        | CatalogChange::Store(_)
         | CatalogChange::ExpirePredecessors(_)
         | CatalogChange::Drop(_)
         | CatalogChange::Expect { .. }

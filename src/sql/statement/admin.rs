@@ -6,6 +6,7 @@ use super::apply::ApplyRequest;
 use crate::bind::Binder;
 use crate::bind::privileges::{check_owner_if_exists, superuser_required};
 use crate::parse::TokenCursor;
+use eddyline_protocol::catalog::RelationKind;
 use eddyline_protocol::node::NodeAdminCommand;
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_types::{NodeId, ObjectId, Result};
@@ -30,6 +31,10 @@ pub enum AdminCommand {
     Node(NodeAdminCommand),
     /// VERIFY STORE: checks the integrity of the store's objects.
     VerifyStore,
+    /// `ALTER SYSTEM RESET CLOCK`: epochs follow the wall clock, also backwards.
+    ResetClock,
+    /// `REPAIR TABLE | MATERIALIZED VIEW | INDEX | SINK | SOURCE name`, with the name as it was written.
+    Repair(RelationKind, String),
     /// VACUUM FULL: returns when the space of deleted and superseded rows is reclaimed.
     Compact,
     /// SHOW DEFINITIONS: the database as statements.
@@ -60,6 +65,12 @@ const SYNTAX: &[(&[&str], ParseArguments)] = &[
     (&["alter", "system", "promote", "node"], |c| {
         Ok(AdminCommand::Node(NodeAdminCommand::Promote(NodeId(id(c)?))))
     }),
+    (&["alter", "system", "reset", "clock"], |_| Ok(AdminCommand::ResetClock)),
+    (&["repair", "table"], |c| repair(c, RelationKind::Table)),
+    (&["repair", "materialized", "view"], |c| repair(c, RelationKind::MaterializedView)),
+    (&["repair", "index"], |c| repair(c, RelationKind::Index)),
+    (&["repair", "sink"], |c| repair(c, RelationKind::Sink)),
+    (&["repair", "source"], |c| repair(c, RelationKind::Source)),
     (&["verify", "store"], |_| Ok(AdminCommand::VerifyStore)),
     (&["show", "definitions"], |_| Ok(AdminCommand::ShowDefinitions)),
     (&["apply"], |c| Ok(AdminCommand::Apply(Box::new(ApplyRequest::parse(c)?)))),
@@ -67,6 +78,10 @@ const SYNTAX: &[(&[&str], ParseArguments)] = &[
 
 fn id(c: &mut TokenCursor<'_>) -> Result<u32> {
     c.eat_number().and_then(|number| u32::try_from(number).ok()).ok_or_else(|| c.syntax_error())
+}
+
+fn repair(c: &mut TokenCursor<'_>, kind: RelationKind) -> Result<AdminCommand> {
+    Ok(AdminCommand::Repair(kind, c.object_name()?.to_string()))
 }
 
 fn cancel_jobs(c: &mut TokenCursor<'_>) -> Result<AdminCommand> {
@@ -97,7 +112,8 @@ impl AdminCommand {
                 .try_for_each(|job| check_owner_if_exists(binder, PrivilegeObject::Relation(*job))),
             Self::Recover => superuser_required("recover quarantined jobs"),
             Self::BackUp(_) | Self::DropBackup(_) => superuser_required("create or drop backups"),
-            Self::Node(_) => superuser_required("change the cluster"),
+            Self::Node(_) | Self::ResetClock => superuser_required("change the cluster"),
+            Self::Repair(..) => superuser_required("repair a relation"),
             Self::VerifyStore | Self::Compact => superuser_required("verify or compact the store"),
         }
     }
@@ -110,7 +126,10 @@ impl AdminCommand {
             Self::Wait => ("WAIT", StatementKind::Flush, &[]),
             Self::Recover => ("RECOVER", StatementKind::Flush, &[]),
             Self::BackUp(_) => ("BACKUP", StatementKind::Store, &["backup", "objects", "bytes"]),
-            Self::DropBackup(_) | Self::Node(_) => ("ALTER SYSTEM", StatementKind::Store, &[]),
+            Self::DropBackup(_) | Self::Node(_) | Self::ResetClock => {
+                ("ALTER SYSTEM", StatementKind::Store, &[])
+            }
+            Self::Repair(..) => ("REPAIR", StatementKind::Store, &[]),
             Self::VerifyStore => {
                 ("VERIFY", StatementKind::Store, &["object", "table_id", "problem"])
             }

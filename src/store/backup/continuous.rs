@@ -24,6 +24,10 @@ pub struct BackupSchedule {
     backups: Vec<(u64, String)>,
     /// The newest is known to be complete, so the others may expire.
     has_complete: bool,
+    /// Backups from a clock that was ahead. They go when a later one is complete.
+    misdated: Vec<String>,
+    /// The time of the newest backup when the schedule began, and the monotonic time then.
+    resumed: (u64, clock::Instant),
 }
 
 impl BackupSchedule {
@@ -32,8 +36,18 @@ impl BackupSchedule {
     pub async fn resume(store: Store, retention: Duration) -> Result<Self> {
         let automatic =
             |backup: BackupInfo| backup.is_automatic.then(|| (backup.created_ms, backup.object()));
-        let backups = list(&store.inner.objects).await?.into_iter().filter_map(automatic).collect();
-        Ok(BackupSchedule { store, retention, backups, has_complete: false })
+        let backups: Vec<(u64, String)> =
+            list(&store.inner.objects).await?.into_iter().filter_map(automatic).collect();
+        let resumed =
+            (backups.last().map_or_else(clock::trusted_millis, |(time, _)| *time), clock::now());
+        Ok(BackupSchedule {
+            store,
+            retention,
+            backups,
+            has_complete: false,
+            misdated: Vec::new(),
+            resumed,
+        })
     }
 
     /// Whether the store has an automatic backup that this schedule does not know. An earlier lease
@@ -49,6 +63,14 @@ impl BackupSchedule {
             .any(|backup| backup.is_automatic && !is_known(backup)))
     }
 
+    /// The meta log agrees with this node's clock, so backups from the future are misdated. They
+    /// would pass for the newest for ever.
+    pub fn distrust_future_times(&mut self) {
+        let limit_ms = clock::trusted_millis() + 2 * clock::JUMP_TOLERANCE_MS;
+        let future = self.backups.extract_if(.., |(time, _)| *time > limit_ms);
+        self.misdated.extend(future.map(|(_, object)| object));
+    }
+
     /// Takes a backup; `snapshot` is as for [`Store::back_up`]. An error may leave one behind,
     /// which the next schedule finds.
     pub async fn back_up<F>(
@@ -62,8 +84,9 @@ impl BackupSchedule {
         authority.verify_ownership().await?;
         for _ in 0..ATTEMPTS {
             let (version, state) = snapshot().await?;
-            let time =
-                clock::unix_millis().max(self.backups.last().map_or(0, |(newest, _)| *newest)) + 1;
+            let time = clock::trusted_millis()
+                .max(self.backups.last().map_or(0, |(newest, _)| *newest))
+                + 1;
             let object = format!("{FOLDER}{AUTOMATIC}{time}.{:08x}", random::next_u64() as u32);
             let backup = self.store.put_backup(&object, &version, state).await?;
             // A server that was replaced meanwhile must not leave the latest backup.
@@ -73,7 +96,12 @@ impl BackupSchedule {
                 self.store.inner.backups.0.lock().insert(object.clone(), backup.file_hashes());
                 self.backups.push((time, object));
                 self.has_complete = true;
-                return Ok(());
+                return self
+                    .store
+                    .inner
+                    .objects
+                    .delete_all(&std::mem::take(&mut self.misdated))
+                    .await;
             }
             self.store.inner.objects.delete(&object).await?;
             authority.verify_ownership().await?;
@@ -83,7 +111,12 @@ impl BackupSchedule {
 
     /// Deletes the backups that no time within the retention needs.
     pub async fn expire(&mut self, forks: &[Arc<TimelineFork>]) -> Result<()> {
-        let now_ms = clock::unix_millis();
+        let (resumed_ms, resumed_at) = self.resumed;
+        let mut now_ms = clock::trusted_millis();
+        if resumed_at.elapsed() < self.retention {
+            // A clock that is ahead at the start must not expire all earlier backups at once.
+            now_ms = now_ms.min(resumed_ms + resumed_at.elapsed().as_millis() as u64);
+        }
         let retention_ms = self.retention.as_millis() as u64;
         let pairs = self.backups.windows(2).filter(|pair| {
             self.has_complete && is_expired(pair[0].0, pair[1].0, now_ms, retention_ms)
@@ -114,7 +147,7 @@ impl BackupSchedule {
 }
 
 /// A backup serves the times until the next one.
-fn is_expired(time_ms: u64, next_ms: u64, now_ms: u64, retention_ms: u64) -> bool {
+pub(super) fn is_expired(time_ms: u64, next_ms: u64, now_ms: u64, retention_ms: u64) -> bool {
     let age_ms = now_ms.saturating_sub(next_ms);
     age_ms >= retention_ms
         || age_ms >= DENSE_PERIOD_MS

@@ -1,13 +1,17 @@
-//! Backups: a snapshot of meta's state in the object store. SSTs are not copied; a backup only
-//! protects them from garbage collection.
+//! Backups: a snapshot of meta's state in the object store. A backup protects its SSTs from garbage
+//! collection, and `copy` copies both to a second store.
 
 mod continuous;
+mod copy;
 
 pub use continuous::BackupSchedule;
+pub use copy::{BackupCopy, import};
 
+use crate::deletion::DeletionAuthority;
 use crate::deletion::OwnershipCheck;
 use crate::store::{Store, StoreInner};
 use arrow::datatypes::{DataType, TimeUnit};
+use bytes::Bytes;
 use bytes::{BufMut, BytesMut};
 use eddyline_env::clock;
 use eddyline_objects::ObjectStorage;
@@ -67,6 +71,24 @@ impl BackupInfo {
 }
 
 impl Backup {
+    fn of(version: &StoreVersion, state: Vec<u8>, created_ms: u64) -> Self {
+        let objects = version.files().map(|file| file.object.clone()).collect();
+        Backup {
+            objects,
+            bytes: version.files().map(|file| file.size_bytes).sum(),
+            state,
+            created_ms,
+        }
+    }
+
+    fn encode(&self) -> Result<Bytes> {
+        let body = codec::encode(self)?;
+        let mut bytes = BytesMut::with_capacity(body.len() + 4);
+        bytes.put_u32_le(crc32fast::hash(&body));
+        bytes.put_slice(&body);
+        Ok(bytes.freeze())
+    }
+
     fn file_hashes(&self) -> Arc<[u64]> {
         self.objects.iter().map(|name| xxh3_64(name.as_bytes())).collect()
     }
@@ -92,13 +114,29 @@ fn object(name: &str) -> Result<String> {
 }
 
 async fn load(objects: &ObjectStorage, object: &str) -> Result<Backup> {
-    let bytes = objects.get(object).await?;
+    decode(object, &objects.get(object).await?)
+}
+
+fn decode(object: &str, bytes: &[u8]) -> Result<Backup> {
     let damaged = || Error::corruption(format!("{object} is damaged"));
     let (sum, body) = bytes.split_first_chunk::<4>().ok_or_else(damaged)?;
     if crc32fast::hash(body) != u32::from_le_bytes(*sum) {
         return Err(damaged());
     }
     codec::decode(body).map_err(|error| codec::unreadable(object, error))
+}
+
+/// Writes a named backup of a database that is not running, if all its files exist.
+pub async fn save(
+    objects: &ObjectStorage,
+    name: &str,
+    version: &StoreVersion,
+    state: Vec<u8>,
+    created_ms: u64,
+) -> Result<()> {
+    let backup = Backup::of(version, state, created_ms);
+    check_restorable(objects, &backup).await?;
+    objects.put(&object(name)?, backup.encode()?).await
 }
 
 /// All backups, oldest first.
@@ -218,10 +256,12 @@ fn is_protected(backup: &Backup, version: &StoreVersion, later: &StoreVersion) -
 pub async fn check_restorable(objects: &ObjectStorage, backup: &Backup) -> Result<u64> {
     let listed: BTreeSet<String> =
         objects.list(SST_FOLDER).await?.into_iter().map(|o| o.name).collect();
-    if let Some(missing) = backup.objects.difference(&listed).next() {
-        return Err(Error::corruption(format!(
-            "the backup is incomplete: {missing} does not exist"
-        )));
+    for missing in backup.objects.difference(&listed) {
+        if objects.stat(missing).await?.is_none() {
+            return Err(Error::corruption(format!(
+                "the backup is incomplete: {missing} does not exist"
+            )));
+        }
     }
     let base = |name: &String| {
         if let Some(SstOrigin::Compaction(version)) = SstOrigin::of(name) { version } else { 0 }
@@ -271,18 +311,8 @@ impl Store {
         version: &StoreVersion,
         state: Vec<u8>,
     ) -> Result<Backup> {
-        let backup = Backup {
-            objects: version.files().map(|f| f.object.clone()).collect(),
-            bytes: version.files().map(|f| f.size_bytes).sum(),
-            state,
-            created_ms: clock::unix_millis() + 1,
-        };
-        let body = codec::encode(&backup)?;
-        let mut bytes = BytesMut::with_capacity(body.len() + 4);
-        bytes.put_u32_le(crc32fast::hash(&body));
-        bytes.put_slice(&body);
-        self.inner.objects.put(object, bytes.freeze()).await?;
-        Ok(backup)
+        let backup = Backup::of(version, state, clock::trusted_millis() + 1);
+        self.inner.objects.put(object, backup.encode()?).await.map(|()| backup)
     }
 
     /// Deletes a backup. Files that only it references become garbage.
@@ -307,25 +337,31 @@ impl Store {
 }
 
 /// Removes the files that backups need. One that cannot be read is an error: nothing may be deleted
-/// then.
-pub(crate) async fn remove_needed(inner: &StoreInner, files: &mut BTreeSet<String>) -> Result<()> {
+/// then. A listing alone does not show that a backup is gone.
+pub(crate) async fn remove_needed(
+    inner: &StoreInner,
+    authority: &dyn DeletionAuthority,
+    files: &mut BTreeSet<String>,
+) -> Result<()> {
     if files.is_empty() {
         return Ok(());
     }
-    let read = |info: BackupInfo| async move {
-        match files_of(inner, &info).await {
-            Err(error) if error.sqlstate() == SqlState::UNDEFINED_OBJECT => {
-                Ok((info.name, Arc::default()))
-            }
-            result => result.map_err(|error| {
-                error.context("garbage is kept until the backup is readable or dropped")
-            }),
+    let mut names =
+        BTreeSet::from_iter(list(&inner.objects).await?.into_iter().map(|info| info.name));
+    names.extend(authority.named_backups());
+    let cached = Vec::from_iter(inner.backups.0.lock().keys().cloned());
+    for object in cached.iter().filter_map(|key| key.split(' ').next()) {
+        let name = object.strip_prefix(FOLDER).unwrap_or(object);
+        if !names.contains(name) && inner.objects.stat(object).await?.is_some() {
+            names.insert(name.to_owned());
         }
-    };
-    let reads = futures::stream::iter(list(&inner.objects).await?)
-        .map(read)
-        .buffer_unordered(CONCURRENT_LOADS);
-    let all: BTreeMap<String, Arc<[u64]>> = reads.try_collect().await?;
+    }
+    let reads = futures::stream::iter(names).map(|name| files_of(inner, name));
+    let all: Result<BTreeMap<String, Arc<[u64]>>> =
+        reads.buffer_unordered(CONCURRENT_LOADS).try_collect().await;
+    let all = all.map_err(|error| {
+        error.context("garbage is kept until the backup is readable or dropped")
+    })?;
     let mut unneeded: BTreeSet<u64> = files.iter().map(|name| xxh3_64(name.as_bytes())).collect();
     for hash in all.values().flat_map(|hashes| hashes.iter()) {
         unneeded.remove(hash);
@@ -336,17 +372,22 @@ pub(crate) async fn remove_needed(inner: &StoreInner, files: &mut BTreeSet<Strin
 }
 
 /// A backup's key and entry in the `BackupFileCache`.
-async fn files_of(inner: &StoreInner, info: &BackupInfo) -> Result<(String, Arc<[u64]>)> {
-    let mut key = info.object();
-    // Users may use a name again; the checksum tells the contents apart.
-    if !info.is_automatic {
-        key = format!("{key} {:x}", inner.objects.get_range(&key, 0..4).await?);
-    }
+async fn files_of(inner: &StoreInner, name: String) -> Result<(String, Arc<[u64]>)> {
+    let key = content_key(&inner.objects, &name).await?;
     let known = inner.backups.0.lock().get(&key).cloned();
     let hashes = match known {
         Some(hashes) => hashes,
-        None => load(&inner.objects, &info.object()).await?.file_hashes(),
+        None => load(&inner.objects, &format!("{FOLDER}{name}")).await?.file_hashes(),
     };
     inner.backups.0.lock().insert(key.clone(), hashes.clone());
     Ok((key, hashes))
+}
+
+/// A backup's object. Users may use a name again, so the checksum is added to theirs.
+async fn content_key(objects: &ObjectStorage, name: &str) -> Result<String> {
+    let object = format!("{FOLDER}{name}");
+    if automatic_time(name).is_some() {
+        return Ok(object);
+    }
+    Ok(format!("{object} {:x}", objects.get_range(&object, 0..4).await?))
 }

@@ -21,7 +21,10 @@ impl PlannedCompaction {
         let retention = &self.store.inner.history;
         let mut horizons = retention.left(&self.task, &self.version);
         let mut advancing = Vec::from_iter(retention.followed().into_keys());
-        advancing.retain(|table| horizons.get(table) > self.version.history.get(table));
+        advancing.retain(|table| {
+            horizons.get(table) > self.version.history.get(table)
+                && !self.task.salvaged.contains(table)
+        });
         for tables in advancing.chunks(CONCURRENT_TABLES) {
             let searches = Vec::from_iter(
                 tables.iter().map(|table| self.last_expired_commit(*table, horizons[table])),

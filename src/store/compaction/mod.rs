@@ -68,6 +68,7 @@ impl PlannedCompaction {
                 .map(|file| SstInfo::clone(file))
                 .chain(written)
                 .map(|file| (task.level, file))
+                .chain(task.isolated.iter().cloned())
                 .collect(),
             removed: task
                 .deleted

@@ -121,6 +121,7 @@ pub(super) fn subcompactions(
             sizes,
             input,
             is_urgent: false,
+            salvaged: task.salvaged.clone(),
         }
     };
     starts.iter().enumerate().map(subcompaction).collect()

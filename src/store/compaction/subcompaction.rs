@@ -12,11 +12,13 @@ use crate::source::{BlockSource, FileChain, MergeReader};
 use crate::sst::read::{CACHED_WHOLE_READ, SstFile};
 use crate::sst::write::{SstBuilder, SstOptions};
 use crate::store::Store;
+use crate::store::StoreInner;
 use crate::upload::send;
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 use eddyline_env::clock;
 use eddyline_protocol::SstInfo;
+use eddyline_protocol::codec;
 use eddyline_protocol::fence::SstOrigin;
 use eddyline_types::{Epoch, Error, Result, TableId};
 use futures::future::{BoxFuture, try_join_all};
@@ -50,6 +52,12 @@ pub struct Subcompaction {
     pub(super) sizes: SstOptions,
     pub(super) input: FileSetSize,
     pub(super) is_urgent: bool,
+    /// Tables that are merged without their unreadable rows.
+    #[serde(
+        deserialize_with = "codec::since::<27, _, _>",
+        serialize_with = "codec::added_in::<27, _, _>"
+    )]
+    pub(super) salvaged: Vec<TableId>,
 }
 
 /// How one table is merged.
@@ -68,6 +76,28 @@ pub(super) struct TableMerge {
     pub cuts: BTreeSet<Vec<u8>>,
 }
 
+impl Subcompaction {
+    async fn open_runs(&self, inner: &StoreInner) -> Result<Vec<Vec<Arc<SstFile>>>> {
+        let mut runs = Vec::new();
+        for run in &self.runs {
+            let mut files = Vec::new();
+            for info in run {
+                if self.salvaged.iter().any(|table| info.part(*table).is_some()) {
+                    files.extend(
+                        SstFile::salvaged(info, &self.salvaged, &inner.context)
+                            .await?
+                            .map(Arc::new),
+                    );
+                } else {
+                    files.push(inner.levels().open_file(info));
+                }
+            }
+            runs.push(files);
+        }
+        Ok(runs)
+    }
+}
+
 impl CompactionExecutor for Store {
     fn slots(&self) -> usize {
         self.inner.config.compaction_slots
@@ -81,11 +111,7 @@ impl CompactionExecutor for Store {
             let level = work.level;
             let input = work.input;
             let writer = SstOrigin::Compaction(work.base);
-            let runs = work
-                .runs
-                .iter()
-                .map(|run| run.iter().map(|info| inner.levels().open_file(info)).collect())
-                .collect();
+            let runs = work.open_runs(inner).await?;
             let job = CompactionJob { runs, work, closing: inner.closing.clone() };
             let files = inner
                 .put_files(writer, |_, _| None, move |files| async move { job.run(&files).await })
@@ -131,7 +157,10 @@ impl CompactionJob {
         let mut output =
             CompactionOutput { builder: SstBuilder::new(sizes)?, sizes, files, table: None };
         let mut busy = Duration::ZERO;
-        for merge in &self.work.tables {
+        let has_rows = |merge: &&TableMerge| {
+            self.runs.iter().flatten().any(|file| file.info.part(merge.table).is_some())
+        };
+        for merge in self.work.tables.iter().filter(has_rows) {
             let mut reader = timed(&mut busy, self.start_table(merge, &mut output)).await?;
             let mut cuts = merge.cuts.iter().cloned().collect();
             while let Some(block) = timed(&mut busy, reader.next()).await? {

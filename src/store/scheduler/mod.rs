@@ -1,7 +1,9 @@
 //! Chooses the next compaction, without I/O. `picker` finds a task in a version, `claims` keep
-//! concurrent tasks apart, and `records` remember the finished ones.
+//! concurrent tasks apart, and `records` remember the finished ones. `isolation` works around damaged
+//! files.
 
 pub(crate) mod claims;
+mod isolation;
 pub(crate) mod picker;
 pub(crate) mod records;
 
@@ -31,6 +33,10 @@ impl CompactionScheduler {
         version: &StoreVersion,
         picker: &CompactionPicker<'_>,
     ) -> Option<CompactionTask> {
+        if let Some(task) = isolation::task(version, picker) {
+            // Other tasks would keep its levels busy, and fail on the damage.
+            return picker.is_free(&task.levels).then_some(task);
+        }
         if let Some(task) = picker.housekeeping() {
             return Some(task);
         }

@@ -18,7 +18,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// The level of the first run ever made; younger runs take the levels above it.
-const DEEPEST_LEVEL: usize = 30;
+pub(super) const DEEPEST_LEVEL: usize = 30;
 /// Runs smaller than the target file size divided by this share one size class, such as the uploads
 /// of a quiet system.
 const SMALLEST_CLASS: u64 = 16;
@@ -56,6 +56,10 @@ pub(crate) struct CompactionTask {
     pub levels: BTreeSet<usize>,
     /// The request for a full compaction that it completes.
     pub completes_vacuum: Option<u64>,
+    /// Files that stay only for damaged tables, with their new levels: see `isolation`.
+    pub isolated: Vec<(u32, SstInfo)>,
+    /// Tables that are merged without their unreadable rows.
+    pub salvaged: Vec<TableId>,
 }
 
 struct SortedRun {
@@ -96,7 +100,8 @@ fn runs(version: &StoreVersion) -> Vec<SortedRun> {
         files,
     };
     let mut runs = vec![];
-    for (level, files) in version.levels.iter().enumerate().filter(|(_, files)| !files.is_empty()) {
+    let levels = version.levels.iter().enumerate().take(DEEPEST_LEVEL + 1);
+    for (level, files) in levels.filter(|(_, files)| !files.is_empty()) {
         if level == 0 {
             runs.extend(
                 files
@@ -181,6 +186,21 @@ impl<'v> CompactionPicker<'v> {
 
     fn files(&self, runs: Range<usize>) -> impl Iterator<Item = &Arc<SstInfo>> {
         self.runs[runs].iter().flat_map(|run| &run.files)
+    }
+
+    /// The files of the runs from a position on, and the isolated ones below them.
+    fn older_than(&self, position: usize) -> Vec<Arc<SstInfo>> {
+        let isolated = self.version.levels.iter().skip(DEEPEST_LEVEL + 1).flatten();
+        self.files(position..self.runs.len()).chain(isolated).cloned().collect()
+    }
+
+    /// The runs above the isolated ones, newest first, each with its level.
+    pub(super) fn runs(&self) -> impl Iterator<Item = (usize, &[Arc<SstInfo>])> {
+        self.runs.iter().map(|run| (run.level, run.files.as_slice()))
+    }
+
+    pub(super) fn is_free(&self, levels: &BTreeSet<usize>) -> bool {
+        levels.is_disjoint(&self.busy)
     }
 
     /// A task that writes nothing: it removes the files of dropped tables, or moves a run into the
@@ -280,7 +300,8 @@ impl<'v> CompactionPicker<'v> {
                 .get(&part.table)
                 .map_or(file.epochs.1, |committed| file.epochs.1.min(*committed))
         };
-        if self.horizons.get(&part.table).is_none_or(|horizon| *horizon >= newest()) {
+        let is_expired = self.horizons.get(&part.table).is_none_or(|horizon| *horizon >= newest());
+        if is_expired && self.version.damage_of(part.table).next().is_none() {
             file.size_of(part).tombstones
         } else {
             0
@@ -349,7 +370,7 @@ impl<'v> CompactionPicker<'v> {
                 inputs[..at].iter().chain(&inputs[at + 1..]).flat_map(|run| &run.files);
             file.size_bytes * 2 >= self.file_bytes && others.all(|other| !overlap(file, other))
         };
-        let older = self.files(runs.end..self.runs.len()).cloned().collect();
+        let older = self.older_than(runs.end);
         let mut task =
             CompactionTask { level: level as u32, levels, older, ..CompactionTask::default() };
         for (at, run) in inputs.iter().enumerate() {
@@ -383,7 +404,7 @@ impl<'v> CompactionPicker<'v> {
             merged: vec![vec![file.clone()]],
             level: self.level_at(at) as u32,
             levels: [self.level_at(at)].into(),
-            older: self.files(at + 1..self.runs.len()).cloned().collect(),
+            older: self.older_than(at + 1),
             beside: self
                 .files(at..at + 1)
                 .filter(|other| other.object != file.object)

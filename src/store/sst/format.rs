@@ -82,6 +82,19 @@ pub(crate) struct SectionIndex {
     pub zone_maps: Vec<ZoneMap>,
 }
 
+impl SectionIndex {
+    /// Leaves a block out. Zone maps are by block, and only an aid.
+    pub(crate) fn remove(&mut self, number: usize) {
+        self.blocks.remove(number);
+        self.first_keys.remove(number);
+        self.last_keys.remove(number);
+        if !self.wide_parts.is_empty() {
+            self.wide_parts.remove(number);
+        }
+        self.zone_maps.clear();
+    }
+}
+
 /// Checksum of a part.
 pub(crate) fn crc(bytes: &[u8]) -> u32 {
     crc32fast::hash(bytes)

@@ -10,6 +10,7 @@ use super::format::{
 };
 use super::remote::{PrefetchBudget, RecentReads};
 use crate::block::{SortedBlock, key_prefix};
+use crate::damage::{SuspectFiles, readable};
 use crate::filter::BloomFilter;
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
@@ -18,6 +19,7 @@ use eddyline_objects::{LocalFile, ObjectStorage, TemporaryFile};
 use eddyline_protocol::SstInfo;
 use eddyline_types::{Error, ErrorKind, Result, SqlState, TableId};
 use futures::FutureExt;
+use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -50,6 +52,7 @@ pub(crate) struct ReadContext {
     pub cache: BlockCache,
     pub prefetch: PrefetchBudget,
     pub recent_reads: RecentReads,
+    pub suspects: SuspectFiles,
 }
 
 impl ReadContext {
@@ -60,7 +63,13 @@ impl ReadContext {
     ) -> Arc<Self> {
         let cache = BlockCache::new(cache_bytes);
         let prefetch = PrefetchBudget::new(prefetch_bytes);
-        Arc::new(ReadContext { objects, cache, prefetch, recent_reads: RecentReads::default() })
+        Arc::new(ReadContext {
+            objects,
+            cache,
+            prefetch,
+            recent_reads: RecentReads::default(),
+            suspects: SuspectFiles::default(),
+        })
     }
 }
 
@@ -79,6 +88,8 @@ pub(crate) struct SstFile {
     local: OnceCell<Option<LocalFile>>,
     /// The file and offset that hold it in place of an object.
     spilled: Option<(Arc<TemporaryFile>, u64)>,
+    /// Sections that stand in for the stored ones: see [`SstFile::salvaged`].
+    salvaged: BTreeMap<TableId, Arc<SstSection>>,
 }
 
 /// One table's metadata in a file.
@@ -171,6 +182,7 @@ impl SstFile {
             whole: OnceLock::new(),
             local: OnceCell::new(),
             spilled: None,
+            salvaged: BTreeMap::new(),
         }
     }
 
@@ -236,6 +248,7 @@ impl SstFile {
     }
 
     fn unreadable(&self, reason: Error) -> Error {
+        self.context.suspects.add(&self.info.object);
         let object = format_args!("object \"{}\"", self.info.object);
         eddyline_protocol::codec::unreadable(object, reason).or_hint(
             "Restore the object from a copy; `eddyline ctl store verify` lists all that are \
@@ -418,7 +431,10 @@ impl SstFile {
         self: &Arc<Self>,
         table: TableId,
     ) -> Result<Option<Arc<SstSection>>> {
-        self.load_section(table, true).await
+        match self.salvaged.get(&table) {
+            Some(section) => Ok(Some(section.clone())),
+            None => self.load_section(table, true).await,
+        }
     }
 
     /// The same for a scan. That of a temporary file would only evict entries that are read again.
@@ -426,7 +442,35 @@ impl SstFile {
         self: &Arc<Self>,
         table: TableId,
     ) -> Result<Option<Arc<SstSection>>> {
-        self.load_section(table, self.spilled.is_none()).await
+        match self.salvaged.get(&table) {
+            Some(section) => Ok(Some(section.clone())),
+            None => self.load_section(table, self.spilled.is_none()).await,
+        }
+    }
+
+    /// The file without the unreadable blocks of some tables. Tables with none left are left out;
+    /// `None` if that is all of them.
+    pub(crate) async fn salvaged(
+        info: &Arc<SstInfo>,
+        tables: &[TableId],
+        context: &Arc<ReadContext>,
+    ) -> Result<Option<SstFile>> {
+        let file = Arc::new(SstFile::new(info.clone(), context.clone()));
+        let mut salvaged = BTreeMap::new();
+        for table in tables.iter().filter(|table| info.part(**table).is_some()) {
+            let section = readable(file.load_section(*table, false).await)?.flatten();
+            let Some(mut section) = section.and_then(Arc::into_inner) else { continue };
+            for number in (0..section.index.blocks.len()).rev() {
+                if readable(file.blocks(&section, number..number + 1, None).await)?.is_none() {
+                    section.index.remove(number);
+                    section.last_prefixes.remove(number);
+                }
+            }
+            salvaged
+                .extend((!section.index.blocks.is_empty()).then(|| (*table, Arc::new(section))));
+        }
+        let info = info.only(|table| !tables.contains(&table) || salvaged.contains_key(&table));
+        Ok(info.map(|info| SstFile { salvaged, ..SstFile::new(Arc::new(info), context.clone()) }))
     }
 
     async fn load_section(

@@ -235,8 +235,33 @@ impl OwnFindings {
                 .map_or(0, |epoch| epoch.millis())
                 .max(catalog.relations.get(&job.into()).map_or(now, |relation| relation.created_ms))
         };
+        self.add_damage(catalog, &version, now);
         self.add_faults(catalog, system, &durable_ms, now);
+        self.add_clock(catalog, system, now);
         self.add_domains(catalog, frontiers, system, &durable_ms, now);
+    }
+
+    fn add_damage(&mut self, catalog: &Catalog, version: &StoreVersion, now: u64) {
+        for job in catalog.jobs.values().filter(|_| !version.damaged.is_empty()) {
+            let file = job.graph.tables.iter().find_map(|table| version.damage_of(table.id).next());
+            if file.is_some() {
+                self.add(
+                    job.id,
+                    HealthFinding::new(reason::DAMAGED, job.id.into(), now, now).with_error(file),
+                );
+            }
+        }
+    }
+
+    fn add_clock(&mut self, catalog: &Catalog, system: &dyn SystemState, now: u64) {
+        let Some(fault) = system.clock_fault() else { return };
+        for job in catalog.jobs.keys() {
+            let finding = HealthFinding::new(reason::CLOCK, (*job).into(), now, now);
+            self.add(
+                *job,
+                HealthFinding { is_lower_bound: true, ..finding.with_error(Some(&fault)) },
+            );
+        }
     }
 
     /// What the catalog records about each job, and the loss of meta.
@@ -274,6 +299,9 @@ impl OwnFindings {
                     (_, Some(RelationFault::Stale | RelationFault::Degraded), _) => {
                         (reason::INCOMPLETE, incomplete_since(relation.id).unwrap_or(now), None)
                     }
+                    (_, Some(RelationFault::NeedsRebuild(_)), _) => {
+                        (reason::NEEDS_REBUILD, now, None)
+                    }
                     (.., Some(since)) => (reason::META_DOWN, since, None),
                     (JobStatus::Creating, ..) | (_, Some(RelationFault::Copying), _) => {
                         (reason::BACKFILL, relation.created_ms, None)
@@ -284,7 +312,8 @@ impl OwnFindings {
             self.add(
                 job.id,
                 HealthFinding {
-                    is_lower_bound: reason == reason::INCOMPLETE || reason == reason::BACKFILL,
+                    is_lower_bound: [reason::INCOMPLETE, reason::BACKFILL, reason::NEEDS_REBUILD]
+                        .contains(&reason),
                     ..finding
                 },
             );

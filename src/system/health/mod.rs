@@ -54,7 +54,9 @@ impl ObjectHealth {
     /// Among equals the first finding stays, which is the one upstream. A pause hides no outage.
     fn include(&mut self, finding: Option<&HealthFinding>, lag_ms: u64, is_lower_bound: bool) {
         let rank = |finding: &HealthFinding| {
-            (finding.reason.status, finding.reason != reason::PAUSED, finding.lag_ms)
+            // Damage explains a quarantine, and has the remedy for it.
+            let is_damage = finding.reason == reason::DAMAGED;
+            (finding.reason.status, is_damage, finding.reason != reason::PAUSED, finding.lag_ms)
         };
         if finding.map(rank) > self.worst.as_ref().map(rank) {
             self.worst = finding.cloned();

@@ -58,8 +58,11 @@ reasons! {
     STORE_DOWN, "store_unavailable", Stalled, "cannot write a checkpoint", "Check the object store and its credentials.";
     META_DOWN, "meta_unavailable", Stalled, "has no meta leader", "Start a majority of the meta nodes.";
     RECOVERING, "recovering", Stalled, "is restarting", "Check eddy_catalog.nodes and the log.";
+    CLOCK, "clock", Stalled, "runs on a time that differs from the clock", "Correct the clock. If it is right, run ALTER SYSTEM RESET CLOCK.";
     PAUSED, "paused", Stalled, "is paused", "Run ALTER ... RESUME, or raise its rate limit above 0.";
     QUARANTINED, "quarantined", Failed, "is quarantined", "Fix the cause, then run RECOVER.";
+    DAMAGED, "damaged", Failed, "has a damaged file", "Put the file back from a copy and run VERIFY STORE, or run REPAIR.";
+    NEEDS_REBUILD, "needs_rebuild", Failed, "may differ from its query", "Run REPAIR on it.";
     SINK_STOPPED, "sink_stopped", Failed, "has stopped", "Fix the cause, then run ALTER SINK ... RESUME.";
     DIVERGED, "sink_diverged", Failed, "no longer matches its target", "Create the sink again.";
     INCOMPLETE, "incomplete", Failed, "has missed upstream data", "Check eddy_catalog.cdc_tables, then run ALTER ... RESNAPSHOT.";

@@ -51,6 +51,8 @@ pub fn config(dir: &Path) -> Config {
         flush_interval: Duration::from_secs(1),
         backup_interval: Duration::ZERO,
         backup_retention: Duration::ZERO,
+        backup_url: None,
+        max_clock_skew: Duration::ZERO,
         is_disk_cache_automatic: false,
         read_only: false,
         secret_key: None,
@@ -79,6 +81,9 @@ pub async fn run(
         meta: (1..=3).map(|i| format!("meta{i}:{PORT}")).collect(),
         listen: ([0, 0, 0, 0], PORT).into(),
         advertise: format!("{name}:{PORT}"),
+        node_timeout: Duration::from_secs(2),
+        election_timeout: Duration::from_millis(600),
+        force_new_cluster: false,
         tls: None,
     };
     let config = Config { cluster: Some(cluster), ..config(&dir) };

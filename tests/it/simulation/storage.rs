@@ -93,6 +93,9 @@ impl World {
             meta: vec!["main".into()],
             listen: ([0, 0, 0, 0], 0).into(),
             advertise: node.into(),
+            node_timeout: Duration::from_secs(2),
+            election_timeout: Duration::from_millis(600),
+            force_new_cluster: false,
             tls: None,
         };
         let (cluster, parallelism) = if self.is_cluster { (Some(cluster), 2) } else { (None, 1) };

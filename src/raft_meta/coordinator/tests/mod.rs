@@ -260,6 +260,7 @@ impl CoordinatorFixture {
                 };
                 format!("commit d{} {}{ready}", commit.domain, self.epoch(commit.epoch))
             }
+            MetaChange::ReserveRowIds { .. } => "row IDs".into(),
             MetaChange::CommitCompaction { .. } => "compaction".into(),
             MetaChange::Catalog(change) => format!("{change:?}"),
             MetaChange::Register { info, .. } => format!("register {}", info.address),

@@ -1,0 +1,132 @@
+//! Recovery from a damaged file and from a wrong clock: REPAIR, and ALTER SYSTEM RESET CLOCK.
+
+use crate::steps::replace;
+use eddyline_protocol::catalog::RelationKind;
+use eddyline_protocol::fault::{RebuildReason, RelationFault};
+use eddyline_protocol::store_change::StoreChange;
+use eddyline_protocol::{Catalog, Relation, StoreVersion};
+use eddyline_raft_meta::MetaRequest;
+use eddyline_serving::CancelToken;
+use eddyline_session::{Notice, Session};
+use eddyline_types::{Error, ObjectId, Result, SqlState};
+
+/// Rebuilds a derived relation. A table keeps the rows that can be read, and what reads it is
+/// rebuilt.
+pub(crate) async fn repair(
+    session: &mut Session,
+    kind: RelationKind,
+    name: &str,
+    cancel: &CancelToken,
+) -> Result<()> {
+    session.check_writable("REPAIR")?;
+    if session.transaction.is_open() {
+        return Err(Error::user(SqlState("25001"), "REPAIR cannot run inside a transaction block"));
+    }
+    let catalog = session.catalog();
+    let path = session
+        .variables
+        .search_path(session.user(), |schema| catalog.schemas.iter().any(|s| s == schema));
+    let relation =
+        catalog.named(name, &path).filter(|relation| relation.kind() == kind).ok_or_else(|| {
+            Error::user(SqlState::UNDEFINED_TABLE, format!("{} {name} does not exist", kind.name()))
+        })?;
+    if !matches!(kind, RelationKind::Table | RelationKind::Source) {
+        return rebuild(session, vec![relation.id], cancel).await;
+    }
+    salvage(session, &catalog, relation, cancel).await?;
+    let catalog = session.catalog();
+    let mut dependents = catalog.with_dependents([relation.id]);
+    dependents.retain(|id| matches!(catalog.faults.get(id), Some(RelationFault::NeedsRebuild(_))));
+    rebuild(session, dependents, cancel).await
+}
+
+async fn salvage(
+    session: &mut Session,
+    catalog: &Catalog,
+    relation: &Relation,
+    cancel: &CancelToken,
+) -> Result<()> {
+    let store = session.frontend.serving().store().clone();
+    let job = catalog.jobs.get(&relation.id.into());
+    let tables = Vec::from_iter(job.iter().flat_map(|job| &job.graph.tables).map(|table| table.id));
+    let damage = |version: &StoreVersion| {
+        tables.iter().find_map(|table| version.damage_of(*table).next()).cloned()
+    };
+    let what = format!("{} \"{}\"", relation.kind().name(), relation.name);
+    let Some(file) = damage(store.snapshot().version()) else {
+        session.notices.push(Notice::notice(format!(
+            "{what} has no known damage; VERIFY STORE reads all files"
+        )));
+        return Ok(());
+    };
+    if !session.variables.is_on("allow_state_loss") {
+        let message = format!("{what} would lose the changes in the damaged part of {file}");
+        return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message)
+            .with_detail("Rows would be missing, or return to an earlier version.")
+            .with_hint(
+                "Put the file back from a copy and run VERIFY STORE, or SET allow_state_loss = on.",
+            ));
+    }
+    let coordinator = session.frontend.coordinator().clone();
+    let mut versions = store.versions();
+    coordinator.change_catalog(StoreChange::Salvage(relation.id).into()).await?;
+    while tables.iter().any(|table| store.snapshot().version().salvaging.contains(table)) {
+        cancel.race(async { Ok(versions.changed().await) }).await?.ok();
+    }
+    // Its job may have failed on the damage.
+    cancel.race(coordinator.request(MetaRequest::Recover)).await?;
+    let message = format!("{what} has lost the changes in the damaged part of {file}");
+    session.notices.push(Notice::warning("01000", message));
+    Ok(())
+}
+
+async fn rebuild(
+    session: &mut Session,
+    relations: Vec<ObjectId>,
+    cancel: &CancelToken,
+) -> Result<()> {
+    if !relations.is_empty() {
+        let all = session.catalog().with_dependents(relations);
+        let rebuilt = replace::rebuild(session, all, cancel).await?;
+        session.notices.extend(rebuilt.notices);
+    }
+    Ok(())
+}
+
+/// Makes epochs follow the clock, and rebuilds the views that have run ahead of it.
+pub(crate) async fn reset_clock(session: &mut Session, cancel: &CancelToken) -> Result<()> {
+    session.check_writable("ALTER SYSTEM RESET CLOCK")?;
+    let coordinator = session.frontend.coordinator().clone();
+    let era_start = coordinator.catalog().era_start();
+    cancel.race(coordinator.request(MetaRequest::ResetClock)).await?;
+    eddyline_env::clock::accept_jump();
+    cancel.race(coordinator.flush()).await?;
+    let catalog = session.catalog();
+    let has_event_time = |relation: &&std::sync::Arc<Relation>| {
+        relation.has_job() && relation.time != Default::default()
+    };
+    let timed = catalog.relations.values().filter(has_event_time);
+    for relation in timed.filter(|_| coordinator.catalog().era_start() != era_start) {
+        let message = format!(
+            "{} \"{}\" may have expired rows or advanced its watermark by the wrong time; only a restore undoes that",
+            relation.kind().name(),
+            relation.name
+        );
+        session.notices.push(Notice::warning("01000", message));
+    }
+    let wrong = RelationFault::NeedsRebuild(RebuildReason::WrongClock);
+    for id in catalog.faults.iter().filter(|(_, fault)| **fault == wrong).map(|(id, _)| *id) {
+        // An earlier one's rebuild may have replaced it.
+        let Some(relation) = session.catalog().relations.get(&id).cloned() else { continue };
+        if let Err(error) = rebuild(session, vec![id], cancel).await {
+            cancel.check()?;
+            let message = format!(
+                "{} \"{}\" still needs REPAIR: {error}",
+                relation.kind().name(),
+                relation.name
+            );
+            session.notices.push(Notice::warning("01000", message));
+        }
+    }
+    Ok(())
+}

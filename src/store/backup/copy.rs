@@ -1,0 +1,165 @@
+//! Copies backups with their files to a second object store, and back for a restore.
+//!
+//! The copy has the layout of a store. A backup is written after its files, so each that is there
+//! can be restored.
+
+use super::continuous::is_expired;
+use super::{BackupInfo, FOLDER, candidates, content_key, decode, list, load};
+use crate::deletion::DeletionAuthority;
+use eddyline_env::clock;
+use eddyline_objects::ObjectStorage;
+use eddyline_protocol::fence::{OWNER_FOLDER, SST_FOLDER};
+use eddyline_types::{Error, Result, SqlState};
+use futures::{StreamExt, TryStreamExt};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The folder with one object that names the database whose copy this is.
+const ORIGIN_FOLDER: &str = "copy-of/";
+/// Each holds a whole file in memory.
+const CONCURRENT_COPIES: usize = 2;
+
+async fn names(objects: &ObjectStorage, folder: &str) -> Result<BTreeSet<String>> {
+    Ok(objects.list(folder).await?.into_iter().map(|object| object.name).collect())
+}
+
+/// Copies a backup's files that are not `present`, and then the backup.
+async fn copy_backup(
+    from: &ObjectStorage,
+    to: &ObjectStorage,
+    object: &str,
+    present: &mut BTreeSet<String>,
+) -> Result<()> {
+    let bytes = from.get(object).await?;
+    let missing = &decode(object, &bytes)?.objects - present;
+    let copy =
+        |name: String| async move { to.put(&name, from.get(&name).await?).await.map(|()| name) };
+    let mut copies = futures::stream::iter(missing).map(copy).buffer_unordered(CONCURRENT_COPIES);
+    while let Some(name) = copies.try_next().await? {
+        present.insert(name);
+    }
+    to.put(object, bytes).await
+}
+
+/// Copies the backup that a restore asks for, and all named ones, out of a second store.
+pub async fn import(from: &ObjectStorage, to: &ObjectStorage, target: &str) -> Result<()> {
+    let wanted = candidates(from, target).await?.pop().ok_or_else(|| {
+        Error::user(SqlState::UNDEFINED_OBJECT, format!("backup_url has no backup for {target}"))
+    })?;
+    let mut present = names(to, SST_FOLDER).await?;
+    for backup in list(from).await? {
+        if !backup.is_automatic || backup.name == wanted.name {
+            copy_backup(from, to, &backup.object(), &mut present).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Keeps a second store up to date.
+pub struct BackupCopy {
+    from: ObjectStorage,
+    to: ObjectStorage,
+    retention: Duration,
+    /// The source's backups at the last update that was complete.
+    copied: Option<Vec<BackupInfo>>,
+    /// The files of the copy's backups, by their content keys.
+    files: BTreeMap<String, BTreeSet<String>>,
+}
+
+impl BackupCopy {
+    pub fn new(from: &ObjectStorage, to: ObjectStorage, retention: Duration) -> Self {
+        let from = from.clone().without_disk_cache();
+        BackupCopy { from, to, retention, copied: None, files: BTreeMap::new() }
+    }
+
+    /// Copies the newest automatic backup and all named ones, and deletes what has expired.
+    /// `origin` identifies the database.
+    pub async fn update(&mut self, origin: u64, authority: &dyn DeletionAuthority) -> Result<()> {
+        let backups = list(&self.from).await?;
+        if self.copied.as_ref() == Some(&backups) {
+            return Ok(());
+        }
+        self.claim(origin).await?;
+        authority.verify_ownership().await?;
+        let mut present = names(&self.to, SST_FOLDER).await?;
+        let needed = self.load_files().await?;
+        let newest = backups.iter().rfind(|backup| backup.is_automatic);
+        for backup in newest.into_iter().chain(backups.iter().filter(|backup| !backup.is_automatic))
+        {
+            let key = content_key(&self.from, &backup.name).await?;
+            if self.files.get(&key).is_none_or(|files| !files.is_subset(&present)) {
+                copy_backup(&self.from, &self.to, &backup.object(), &mut present).await?;
+            }
+        }
+        authority.verify_ownership().await?;
+        self.expire(&backups, authority).await?;
+        // Only the files of backups that were seen and deleted go: a listing may miss a backup.
+        let garbage = &needed - &self.load_files().await?;
+        self.to.delete_all(&Vec::from_iter(garbage)).await?;
+        self.copied = Some(backups);
+        Ok(())
+    }
+
+    /// Refuses a store that a database uses, or that has the copy of another.
+    async fn claim(&self, origin: u64) -> Result<()> {
+        let own = format!("{ORIGIN_FOLDER}{origin:016x}");
+        let origins = names(&self.to, ORIGIN_FOLDER).await?;
+        if origins.iter().any(|other| *other != own)
+            || !names(&self.to, OWNER_FOLDER).await?.is_empty()
+        {
+            let message = "the object store of backup_url belongs to another database";
+            return Err(Error::user(SqlState::OBJECT_IN_USE, message));
+        }
+        if origins.is_empty() {
+            self.to.put(&own, format!("{origin:016x}").into()).await
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The files that the copy's backups need.
+    async fn load_files(&mut self) -> Result<BTreeSet<String>> {
+        let mut files = BTreeMap::new();
+        for backup in list(&self.to).await? {
+            let key = content_key(&self.to, &backup.name).await?;
+            let own = match self.files.remove(&key) {
+                Some(known) => known,
+                None => load(&self.to, &backup.object()).await?.objects,
+            };
+            files.insert(key, own);
+        }
+        self.files = files;
+        Ok(self.files.values().flatten().cloned().collect())
+    }
+
+    /// Deletes the automatic backups that the retention does not need or that are misdated, and
+    /// the named ones that were dropped.
+    async fn expire(&self, source: &[BackupInfo], authority: &dyn DeletionAuthority) -> Result<()> {
+        let (automatic, named): (Vec<_>, Vec<_>) =
+            list(&self.to).await?.into_iter().partition(|backup| backup.is_automatic);
+        let newest_ms =
+            source.iter().rfind(|backup| backup.is_automatic).map(|backup| backup.created_ms);
+        let now_ms = clock::trusted_millis();
+        let is_misdated = |backup: &BackupInfo| {
+            newest_ms.is_some_and(|newest_ms| {
+                backup.created_ms > newest_ms.max(now_ms) + 2 * clock::JUMP_TOLERANCE_MS
+            })
+        };
+        let (misdated, automatic): (Vec<_>, Vec<_>) = automatic.into_iter().partition(is_misdated);
+        let retention_ms = self.retention.as_millis() as u64;
+        let pairs = automatic.windows(2);
+        let old = pairs.filter(|pair| {
+            is_expired(pair[0].created_ms, pair[1].created_ms, now_ms, retention_ms)
+        });
+        let mut expired =
+            Vec::from_iter(old.map(|pair| &pair[0]).chain(&misdated).map(BackupInfo::object));
+        let kept = authority.named_backups();
+        for BackupInfo { name, .. } in named {
+            let object = format!("{FOLDER}{name}");
+            if !kept.contains(&name) && self.from.stat(&object).await?.is_none() {
+                expired.push(object);
+            }
+        }
+        self.to.delete_all(&expired).await
+    }
+}

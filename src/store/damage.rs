@@ -1,0 +1,66 @@
+//! Finds out which tables a damaged file affects. Any read that fails names a suspect, and only a
+//! verification that bypasses the caches confirms it. `scheduler::isolation` acts on the result.
+
+use crate::Store;
+use eddyline_protocol::store_change::StoreChange;
+use eddyline_types::{ErrorCause, ErrorKind, Result, TableId};
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use tokio::sync::Notify;
+
+/// Files whose reads have failed. It is bounded by the files of the version.
+#[derive(Default)]
+pub(crate) struct SuspectFiles {
+    objects: Mutex<BTreeSet<String>>,
+    added: Notify,
+}
+
+impl SuspectFiles {
+    pub fn add(&self, object: &str) {
+        self.objects.lock().insert(object.to_owned());
+        self.added.notify_one();
+    }
+}
+
+/// `None` for damage. A file of a newer release is not damaged.
+pub(crate) fn readable<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error)
+            if error.kind() == ErrorKind::Corruption
+                && !error.is_caused_by(ErrorCause::NewerFormat) =>
+        {
+            Ok(None)
+        }
+        result => result.map(Some),
+    }
+}
+
+impl Store {
+    /// Waits until a read has failed, and returns its file.
+    pub async fn next_suspect(&self) -> String {
+        let suspects = &self.inner.context.suspects;
+        loop {
+            if let Some(object) = suspects.objects.lock().pop_first() {
+                return object;
+            }
+            suspects.added.notified().await;
+        }
+    }
+
+    /// Verifies a file of the current version. Returns the change to record, if the version does
+    /// not say so yet.
+    pub async fn check_damage(&self, object: &str) -> Result<Option<StoreChange>> {
+        let levels = self.inner.levels();
+        let Some(info) = levels.file(object).map(|file| &file.info) else { return Ok(None) };
+        let mut tables: Vec<TableId> = Vec::new();
+        let mut found = |table: Option<TableId>, _| match table {
+            Some(table) => tables.push(table),
+            None => tables.extend(info.tables.iter().map(|part| part.table)),
+        };
+        self.verify_file(info, &mut found).await?;
+        tables.retain(|table| levels.version.committed.contains_key(table));
+        let recorded = levels.version.damaged.iter().filter(|(_, of)| of == object);
+        let is_known = recorded.map(|(table, _)| table).eq(BTreeSet::from_iter(&tables));
+        Ok((!is_known).then(|| StoreChange::SetDamage { object: object.to_owned(), tables }))
+    }
+}

@@ -1,0 +1,107 @@
+"""A damaged file affects only its table, and has remedies."""
+
+import pytest
+
+from harness import Server, until
+from storage.tables import load
+
+pytestmark = pytest.mark.cluster_full
+ROWS = 5000
+
+
+def health(name):
+    return f"SELECT status, reason FROM eddy_catalog.health WHERE name = '{name}'"
+
+
+def level_0(server):
+    return int(
+        server.rows("SELECT count(*) FROM eddy_catalog.sst_files WHERE level = 0")[0][0]
+    )
+
+
+@pytest.fixture
+def loaded(tmp_path):
+    server = Server(tmp_path, EDDYLINE_FLUSH_INTERVAL="0s")
+    server.run("CREATE TABLE other (n int PRIMARY KEY)", "INSERT INTO other VALUES (0)")
+    load(server.connection, ROWS)
+    return server
+
+
+def damage(server, at=0.5):
+    """Zeroes bytes in the largest file. Returns the file and what it held."""
+    files = (server.folder / "store/sst").iterdir()
+    file = max(files, key=lambda file: file.stat().st_size)
+    server.kill()
+    whole = file.read_bytes()
+    start = min(int(len(whole) * at), len(whole) - 64)
+    file.write_bytes(whole[:start] + bytes(64) + whole[start + 64 :])
+    server.start(**server.variables)
+    return file, whole
+
+
+def commit_often(server, first):
+    for n in range(first, first + 40):
+        server.run(f"INSERT INTO other VALUES ({n})")
+    until(lambda: level_0(server), lambda files: files < 10)
+
+
+@pytest.mark.cluster_sample
+def test_compaction_goes_on_and_the_file_can_be_put_back(loaded):
+    loaded.run("DELETE FROM t WHERE k < 10")
+    file, whole = damage(loaded)
+    commit_often(loaded, 1)
+    loaded.expect(health("t"), [("failed", "damaged")])
+    assert (
+        file.name
+        in loaded.rows("SELECT cause FROM eddy_catalog.health WHERE name = 't'")[0][0]
+    )
+    assert loaded.rows(health("other"))[0][0] == "healthy"
+    assert loaded.refusal("SELECT max(padding) FROM t")[0] == "XX001"
+    loaded.run("VACUUM FULL")
+    loaded.restart()
+    commit_often(loaded, 100)
+    assert loaded.rows("SELECT count(*) FROM other") == [("81",)]
+
+    file.write_bytes(whole)
+    assert loaded.rows("VERIFY STORE") == []
+    loaded.run("RECOVER")
+    loaded.expect(health("t"), lambda rows: rows[0][0] == "healthy")
+    loaded.expect("SELECT max(level) FROM eddy_catalog.sst_files", [("30",)])
+    assert loaded.rows("SELECT count(padding), min(k) FROM t") == [
+        (str(ROWS - 10), "10")
+    ]
+
+
+@pytest.mark.parametrize("at", [0.5, 1])
+def test_repair_keeps_what_is_left_of_a_table(loaded, at):
+    loaded.run("CREATE MATERIALIZED VIEW total AS SELECT count(*) AS n FROM t")
+    loaded.run("INSERT INTO t VALUES (-1, 0, 'newer')")
+    damage(loaded, at)
+    assert loaded.rows("VERIFY STORE")
+    code, message = loaded.refusal("REPAIR TABLE t")
+    assert code == "55000" and "allow_state_loss" in message
+    loaded.run("SET allow_state_loss = on")
+    assert "has lost the changes" in loaded.notices("REPAIR TABLE t")
+    left = int(loaded.rows("SELECT count(padding) FROM t")[0][0])
+    assert left == 1 if at == 1 else ROWS / 2 < left < ROWS
+    assert loaded.rows("SELECT n FROM total") == [(str(left),)]
+    load(loaded.connection, ROWS)
+    assert loaded.rows("SELECT n FROM total") == [(str(ROWS + 1),)]
+    assert loaded.rows("VERIFY STORE") == []
+    loaded.expect("SELECT DISTINCT status FROM eddy_catalog.health", [("healthy",)])
+
+
+def test_repair_rebuilds_a_view(loaded):
+    query = "SELECT k, padding, md5(padding) || md5(padding || 'a') AS more FROM t"
+    loaded.run(f"CREATE MATERIALIZED VIEW wide AS {query}")
+    loaded.run("CREATE MATERIALIZED VIEW total AS SELECT count(more) FROM wide")
+    damage(loaded)
+    # A read finds it.
+    assert loaded.refusal("SELECT max(more), max(padding) FROM wide")[0] == "XX001"
+    loaded.expect(health("wide"), [("failed", "damaged")])
+    assert loaded.refusal("REPAIR TABLE wide")[0] == "42P01"
+    loaded.run("REPAIR MATERIALIZED VIEW wide")
+    assert loaded.rows(f"{query} EXCEPT TABLE wide") == []
+    assert loaded.rows("TABLE total") == [(str(ROWS),)]
+    loaded.expect("SELECT DISTINCT status FROM eddy_catalog.health", [("healthy",)])
+    loaded.expect("VERIFY STORE", [])

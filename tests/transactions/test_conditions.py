@@ -1,0 +1,91 @@
+"""A commit depends on what its transaction has read."""
+
+import pytest
+
+from harness import Server, connect, state, texts, until
+
+ACCOUNTS = """CREATE TABLE faulty (id int PRIMARY KEY);
+CREATE TABLE accounts (id int PRIMARY KEY, balance int);
+    CREATE TABLE copies (id int PRIMARY KEY, balance int);
+    INSERT INTO accounts SELECT generate_series(0, 7), 100;
+    CREATE MATERIALIZED VIEW rich AS SELECT * FROM accounts WHERE balance > 100;
+CREATE MATERIALIZED VIEW joined AS SELECT * FROM accounts JOIN faulty USING (id)"""
+
+
+def roll_back(connection):
+    """The first job fails once, which rolls back its domain."""
+    state(connection, "INSERT INTO faulty VALUES (1)")
+
+
+@pytest.fixture
+def early(tmp_path):
+    """A server with a transfer that is visible, and not yet durable."""
+    server = Server(
+        tmp_path,
+        EDDYLINE_CHECKPOINT_INTERVAL="1h",
+        EDDYLINE_FAILPOINTS="actors_operator@1=error(1)",
+    )
+    for statement in ACCOUNTS.split(";"):
+        server.run(statement)
+    return server
+
+
+def transfer(server):
+    server.run(
+        "SET synchronous_commit = off",
+        "UPDATE accounts SET balance = balance + id * 10 - 5 WHERE id < 2",
+    )
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        "UPDATE accounts SET balance = balance + CASE id WHEN 1 THEN -1 ELSE 1 END WHERE id IN (1, 2)",
+        "INSERT INTO accounts VALUES (1, 0) ON CONFLICT (id) DO UPDATE SET balance = accounts.balance",
+        "INSERT INTO copies SELECT * FROM accounts",
+        "INSERT INTO copies SELECT * FROM rich",
+        "DELETE FROM accounts WHERE id = 1 AND balance = 100",
+    ],
+)
+def test_a_write_fails_if_what_it_has_read_is_rolled_back(early, write):
+    transfer(early)
+    other = connect(early.url)
+    other.execute(f"BEGIN; {write}")
+    roll_back(early.connection)
+    assert state(other, "COMMIT") == "40001"
+    fresh = connect(early.url)
+    assert texts(fresh, "SELECT sum(balance), max(balance) FROM accounts") == [
+        ("800", "100")
+    ]
+    assert texts(fresh, "SELECT * FROM copies") == []
+    until(lambda: state(other, write), None)
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        "DELETE FROM accounts WHERE id = 1 AND balance = 100",
+        "INSERT INTO copies SELECT * FROM rich",
+    ],
+)
+def test_what_an_acknowledged_write_has_read_is_durable(early, write):
+    transfer(early)
+    connect(early.url).execute(write)
+    early.restart()
+    assert early.rows("SELECT * FROM rich") == [("1", "105")]
+
+
+@pytest.mark.cluster_full
+@pytest.mark.parametrize("kind", ["TABLE", "VIEW"])
+@pytest.mark.parametrize("level", ["REPEATABLE READ", "SERIALIZABLE"])
+def test_a_name_keeps_its_meaning_in_a_snapshot(server, kind, level):
+    server.run("CREATE TABLE x AS SELECT 1 AS n", "CREATE TABLE y AS SELECT 2 AS n")
+    server.run(f"CREATE {kind} a AS TABLE x", f"CREATE {kind} b AS TABLE y")
+    reader = connect(server.url)
+    reader.execute(f"BEGIN ISOLATION LEVEL {level}")
+    assert texts(reader, "SELECT n FROM a") == [("1",)]
+    renames = [("a", "c"), ("b", "a"), ("c", "b")]
+    server.run("; ".join(f"ALTER {kind} {old} RENAME TO {new}" for old, new in renames))
+    assert state(reader, "SELECT n FROM a") == "40001"
+    reader.execute("ROLLBACK")
+    assert texts(reader, "SELECT n FROM a") == [("2",)]
