@@ -4,8 +4,9 @@ use crate::config::ConfigError;
 use std::io::IsTerminal;
 use tracing_subscriber::EnvFilter;
 
-/// Default levels for libraries that log routine events too loudly.
-const QUIET: &str = "openraft=error,actix_server=warn";
+/// Default levels for libraries that log routine events too loudly. Raft's core logs each read
+/// lease while a member is down, and meta reports its fatal errors.
+const QUIET: &str = "openraft=error,openraft::core::raft_core=off,actix_server=warn";
 
 /// Installs the logger for the process; a filter that cannot be read is an error. Later calls keep
 /// the first logger.

@@ -163,11 +163,14 @@ impl RegistryEntries {
         let passes = |job: JobId| jobs.binary_search(&job).is_ok();
         let has_started =
             |job: JobId| self.jobs.get(&job).is_some_and(|entry| entry.last_barrier > Epoch::ZERO);
+        let is_wanted = |statement: &QueuedDml| {
+            !statement.reply.is_closed() && !(1..self.lead).contains(&statement.changes.gate_lead)
+        };
         let mut deferred = Vec::new();
         for write in self.writes.extract_if(.., |write| write.jobs().any(passes)) {
             if !write.jobs().all(|job| passes(job) && has_started(job)) {
                 deferred.push(write);
-            } else if write.0.iter().all(|(.., statement)| !statement.reply.is_closed()) {
+            } else if write.0.iter().all(|(.., statement)| is_wanted(statement)) {
                 for (job, queue, mut statement) in write.0 {
                     if !statement.changes.advisory_locks.is_empty() {
                         require(job, std::mem::take(&mut statement.changes.advisory_locks));

@@ -156,6 +156,8 @@ pub struct RegistryEntries {
     pub tenures: BTreeMap<JobId, crate::dml::WriteTenure>,
     /// Meta knows that the row IDs below this one are taken; 0: it takes no reservations.
     pub reserved_row_ids: u64,
+    /// The number of the coordinator that leads this node; 0 outside a cluster.
+    pub lead: u64,
 }
 
 impl RegistryEntries {
@@ -245,6 +247,8 @@ pub struct ShardRegistry {
     pub(crate) backfill_budget: Arc<BackfillBudget>,
     /// Changes whenever jobs were built: DML for a job that is being rebuilt waits for it.
     pub(crate) built: watch::Sender<u64>,
+    /// The node has lost its leader, and its jobs may be running elsewhere by now.
+    pub(crate) is_orphaned: watch::Sender<bool>,
     /// Above every row ID that this node has given out.
     pub(crate) next_row_id: Arc<AtomicU64>,
 }
@@ -270,6 +274,7 @@ impl ShardRegistry {
             memory,
             backfill_budget,
             built: watch::channel(0).0,
+            is_orphaned: watch::channel(false).0,
             next_row_id: Arc::default(),
         })
     }
@@ -313,6 +318,12 @@ impl ShardRegistry {
     pub(crate) fn report(&self, event: ExecutorEvent) {
         // The receiver is closed during shutdown.
         let _ = self.events.send(event);
+    }
+
+    /// Precedes an effect on another system.
+    pub(crate) async fn wait_for_leader(&self) {
+        // The sender lives as long as `self`.
+        self.is_orphaned.subscribe().wait_for(|is_orphaned| !is_orphaned).await.ok();
     }
 
     /// Notifies meta that a job has new rows.

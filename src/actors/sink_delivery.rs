@@ -410,6 +410,7 @@ impl SinkDelivery {
             access: Default::default(),
             resources: Default::default(),
         };
+        self.shard_registry.wait_for_leader().await;
         let mut writer = (config.open_sink)(opening).await?;
         let delivered = &self.stats.handover.delivered;
         let first = progress.first.max(delivered.load(Ordering::Relaxed));
@@ -449,6 +450,7 @@ impl SinkDelivery {
         // A stack: the last part is sent first.
         let mut parts = vec![batch];
         while let Some(changes) = parts.pop() {
+            self.shard_registry.wait_for_leader().await;
             let count = changes.kinds.len();
             let (split_at, rejected) = match target.writer.write(changes.clone()).await? {
                 SinkWriteOutcome::All => {

@@ -249,6 +249,15 @@ impl ShardExecutor for StreamWorker {
         self.shard_registry.inject(attempt, jobs, barrier);
     }
 
+    fn orphan(&self) {
+        self.shard_registry.is_orphaned.send_replace(true);
+    }
+
+    fn adopt(&self, lead: u64, _jobs: Vec<JobId>) {
+        self.shard_registry.entries().lead = lead;
+        self.shard_registry.is_orphaned.send_replace(false);
+    }
+
     fn cancel_jobs(&self, jobs: &[JobId]) {
         self.shard_registry.cancel_jobs(jobs);
     }

@@ -30,7 +30,7 @@ use eddyline_protocol::StoreVersion;
 use eddyline_protocol::control::{DmlChanges, DmlSink, WriteReceipt};
 use eddyline_protocol::node::NodeRole;
 use eddyline_raft_meta::MetaHandle;
-use eddyline_raft_meta::cluster::control_stream::follow_leader;
+use eddyline_raft_meta::cluster::follower::LeaderFollower;
 use eddyline_rpc::RpcTransport;
 use eddyline_session::{Frontend, FrontendLimits, FrontendParts, RaftMetaClient};
 use eddyline_store::backup::BackupCopy;
@@ -257,15 +257,15 @@ impl<'a> CoreBuilder<'a> {
                     worker.clone(),
                     LockService::new(*node, worker.clone(), meta.clone(), store.clone()),
                 );
-                self.background(
-                    "control-stream",
-                    Box::pin(follow_leader(
-                        peers.leader.clone(),
-                        *node,
-                        Arc::new(worker.clone()),
-                        for_meta,
-                    )),
+                let executor = Arc::new(worker.clone());
+                let follower = LeaderFollower::new(
+                    peers.leader.clone(),
+                    meta.clone(),
+                    *node,
+                    executor,
+                    for_meta,
                 );
+                self.background("control-stream", Box::pin(follower.run()));
             }
             None => meta
                 .start(Arc::new(worker.clone()), for_meta, store.clone())

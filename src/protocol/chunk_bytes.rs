@@ -83,6 +83,11 @@ struct EncodedChanges {
         serialize_with = "crate::codec::added_in::<27, _, _>"
     )]
     advisory_locks: Vec<u64>,
+    #[serde(
+        deserialize_with = "crate::codec::since::<27, _, _>",
+        serialize_with = "crate::codec::added_in::<27, _, _>"
+    )]
+    gate_lead: u64,
 }
 
 /// Bytes of the changes of a statement or transaction.
@@ -104,6 +109,7 @@ pub fn encode_changes(changes: &[(ObjectId, DmlChanges)]) -> Result<Vec<u8>> {
                 watermark: c.watermark.clone(),
                 warnings: c.warnings.clone(),
                 advisory_locks: c.advisory_locks.clone(),
+                gate_lead: c.gate_lead,
             },
         ))
     });
@@ -123,6 +129,7 @@ pub fn decode_changes(bytes: &[u8]) -> Result<Vec<(ObjectId, DmlChanges)>> {
             watermark: parts.watermark,
             warnings: parts.warnings,
             advisory_locks: parts.advisory_locks,
+            gate_lead: parts.gate_lead,
         })
     };
     parts.into_iter().map(|(id, parts)| Ok((id, whole(parts)?))).collect()

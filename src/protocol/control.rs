@@ -189,6 +189,18 @@ pub trait ShardExecutor: Send + Sync + 'static {
     /// and `Attach`) it reaches the rest over edges. Never waits; answered by events.
     fn inject(&self, attempt: u64, jobs: Arc<[JobId]>, barrier: Barrier);
 
+    /// As `inject`. `hosts` is the number of nodes that get the barrier, if a later leader may
+    /// complete it, and otherwise 0.
+    fn inject_resumable(&self, attempt: u64, jobs: Arc<[JobId]>, barrier: Barrier, _hosts: u32) {
+        self.inject(attempt, jobs, barrier);
+    }
+
+    /// The leader is lost, and may give the jobs to other nodes: sinks stop delivering.
+    fn orphan(&self) {}
+
+    /// The coordinator with this number leads from now on, and continues these jobs.
+    fn adopt(&self, _lead: u64, _jobs: Vec<JobId>) {}
+
     /// Cancels the work of dropped jobs, whose shards only wait for their final barrier.
     fn cancel_jobs(&self, jobs: &[JobId]);
 
@@ -326,6 +338,8 @@ pub struct DmlChanges {
     /// Nobody waits for them to be durable. Not sent between nodes: in a cluster, only durable rows
     /// are visible.
     pub is_asynchronous: bool,
+    /// The coordinator whose gate they are for; 0: none. They are refused under a later one.
+    pub gate_lead: u64,
     /// The advisory locks that must be held when they are committed.
     pub advisory_locks: Vec<u64>,
 }

@@ -98,6 +98,8 @@ pub enum MetaChange {
     Migrate(Box<MetaMigration>),
     /// Row IDs below this one may have been given out.
     ReserveRowIds { below: u64 },
+    /// No leader may adopt the shards that attempts below this one have built for these jobs.
+    VoidShards { jobs: Vec<JobId>, below: u64 },
 }
 
 impl MetaChange {
@@ -296,6 +298,7 @@ mod kind {
     pub const ENABLE_CODEC: u32 = 14;
     pub const MIGRATE: u32 = 15;
     pub const RESERVE_ROW_IDS: u32 = 16;
+    pub const VOID_SHARDS: u32 = 17;
 }
 
 impl MetaCommand {
@@ -345,6 +348,9 @@ fn encode_change(change: &MetaChange) -> Result<EncodedChange> {
         MetaChange::EnableCodec(version) => (kind::ENABLE_CODEC, codec::encode(version)?),
         MetaChange::Migrate(migration) => (kind::MIGRATE, codec::encode(migration)?),
         MetaChange::ReserveRowIds { below } => (kind::RESERVE_ROW_IDS, codec::encode(below)?),
+        MetaChange::VoidShards { jobs, below } => {
+            (kind::VOID_SHARDS, codec::encode(&(jobs, below))?)
+        }
         MetaChange::Lead { node } => (kind::LEAD, codec::encode(node)?),
         MetaChange::ReserveEpochs { upto } => (kind::RESERVE_EPOCHS, codec::encode(upto)?),
     };
@@ -380,6 +386,9 @@ fn decode_change(item: &EncodedChange) -> Result<MetaChange> {
         kind::ENABLE_CODEC => MetaChange::EnableCodec(codec::decode(bytes)?),
         kind::MIGRATE => MetaChange::Migrate(codec::decode(bytes)?),
         kind::RESERVE_ROW_IDS => MetaChange::ReserveRowIds { below: codec::decode(bytes)? },
+        kind::VOID_SHARDS => {
+            codec::decode(bytes).map(|(jobs, below)| MetaChange::VoidShards { jobs, below })?
+        }
         kind::LEAD => MetaChange::Lead { node: codec::decode(bytes)? },
         kind::RESERVE_EPOCHS => MetaChange::ReserveEpochs { upto: codec::decode(bytes)? },
         other => {

@@ -12,6 +12,7 @@ use crate::coordinator::{
 };
 use crate::raft::RaftNode;
 use crate::request::{MetaRequest, MetaResponse};
+use crate::shard_offer::ShardOffer;
 use crate::status::MetaStatus;
 use eddyline_env::{clock, spawn};
 use eddyline_protocol::control::{BuildRequest, ExecutorEvent, ShardExecutor};
@@ -72,10 +73,11 @@ pub(crate) struct QueuedMetaRequest {
 
 /// Events of remote compute nodes.
 pub(crate) enum NodeEvent {
-    /// A node connected; it has no shards.
+    /// A node connected. Without an offer it has no shards, and keeps none for the next leader.
     Up {
         node: NodeId,
         executor: Arc<dyn ShardExecutor>,
+        offer: Option<ShardOffer>,
     },
     Down {
         node: NodeId,
@@ -186,7 +188,7 @@ impl CoordinatorDriver {
 
     fn node(&mut self, event: NodeEvent) {
         match event {
-            NodeEvent::Up { node, executor } => {
+            NodeEvent::Up { node, executor, offer } => {
                 // Discard the effects meant for the node's previous connection.
                 self.executors.remove(&node);
                 self.step(CoordinatorEvent::NodeDown {
@@ -194,6 +196,9 @@ impl CoordinatorDriver {
                     error: Error::unavailable(format!("compute node {node} restarted")),
                 });
                 self.executors.insert(node, executor);
+                if let Some(offer) = offer {
+                    self.step(CoordinatorEvent::Offer { node, offer });
+                }
                 self.step(CoordinatorEvent::NodeUp { node });
             }
             NodeEvent::Down { node, error } => {
@@ -272,9 +277,14 @@ impl CoordinatorDriver {
     fn perform(&mut self, effect: CoordinatorEffect) {
         match effect {
             CoordinatorEffect::Build { node, target, build } => self.build(node, target, build),
-            CoordinatorEffect::Inject { node, attempt, jobs, barrier } => {
+            CoordinatorEffect::Inject { node, attempt, jobs, barrier, hosts } => {
                 if let Some(executor) = self.executors.get(&node) {
-                    executor.inject(attempt, jobs, barrier);
+                    executor.inject_resumable(attempt, jobs, barrier, hosts);
+                }
+            }
+            CoordinatorEffect::Adopt { node, lead, jobs } => {
+                if let Some(executor) = self.executors.get(&node) {
+                    executor.adopt(lead, jobs);
                 }
             }
             CoordinatorEffect::CancelJobs { node, jobs } => {

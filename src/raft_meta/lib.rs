@@ -26,6 +26,7 @@ mod raft;
 mod replace;
 pub mod request;
 mod roles;
+pub mod shard_offer;
 mod shard_tasks;
 pub mod state;
 pub mod status;

@@ -24,7 +24,7 @@ pub(crate) async fn reset(executor: Arc<dyn ShardExecutor>, jobs: Vec<JobId>) {
     }
 }
 
-/// The work that one control stream has started on a compute node.
+/// The work that control streams have started on a compute node.
 pub(crate) struct ShardTasks {
     pub executor: Arc<dyn ShardExecutor>,
     jobs: BTreeSet<JobId>,
@@ -53,13 +53,14 @@ impl ShardTasks {
         }));
     }
 
-    /// Returns when no shard, build or reset is left.
-    pub async fn stop(self) {
+    /// Returns when no build or reset is left, and no shard but those of some jobs.
+    pub async fn stop_except(&mut self, kept: &[JobId]) {
         // A build that has not begun would register its jobs after the reset.
         self.builds.iter().for_each(JoinHandle::abort);
-        join_all(self.builds).await;
-        reset(self.executor, self.jobs.into_iter().collect()).await;
-        join_all(self.resets).await;
+        join_all(std::mem::take(&mut self.builds)).await;
+        let all = std::mem::replace(&mut self.jobs, kept.iter().copied().collect());
+        reset(self.executor.clone(), all.difference(&self.jobs).copied().collect()).await;
+        join_all(std::mem::take(&mut self.resets)).await;
     }
 }
 
@@ -112,7 +113,9 @@ mod tests {
             drop,
         );
         tasks.reset(vec![JobId(1)], drop);
-        clock::timeout(SLOW_RESET * 4, tasks.stop()).await.expect("the reset is not restarted");
+        clock::timeout(SLOW_RESET * 4, tasks.stop_except(&[]))
+            .await
+            .expect("the reset is not restarted");
         assert_eq!(*executor.0.lock(), ["reset"]);
     }
 }

@@ -83,6 +83,12 @@ pub struct MetaState {
         serialize_with = "codec::added_in::<27, _, _>"
     )]
     pub store: StoreRecord,
+    /// The shards of a job may be adopted only if this attempt or a later one has built them.
+    #[serde(
+        deserialize_with = "codec::since::<27, _, _>",
+        serialize_with = "codec::added_in::<27, _, _>"
+    )]
+    pub void_shards: PersistentMap<JobId, u64>,
 }
 
 /// Generations retained per job. Commit waiters time out long before this many have passed.
@@ -125,6 +131,7 @@ impl Default for MetaState {
             advisory_locks: AdvisoryLocks::default(),
             next_row_id: 0,
             store: StoreRecord::default(),
+            void_shards: PersistentMap::new(),
         }
     }
 }
@@ -210,6 +217,7 @@ impl MetaState {
                 RejectionCode::DuplicateObject,
                 "the cluster has an identity already",
             )),
+            MetaChange::VoidShards { jobs, below } => Ok(self.void(jobs, *below)),
             MetaChange::ReserveRowIds { below } => {
                 self.next_row_id = self.next_row_id.max(*below);
                 Ok(ChangeOutcome::Done)
@@ -219,6 +227,14 @@ impl MetaState {
                 Ok(ChangeOutcome::Done)
             }
         }
+    }
+
+    fn void(&mut self, jobs: &[JobId], below: u64) -> ChangeOutcome {
+        for job in jobs.iter().filter(|job| self.catalog.jobs.contains_key(job)) {
+            let known = self.void_shards.entry(*job).or_default();
+            *known = below.max(*known);
+        }
+        ChangeOutcome::Done
     }
 
     /// Nodes that run shards.
@@ -494,6 +510,7 @@ impl MetaState {
         catalog.remove_orphaned_acls();
         tables.retain(|table| catalog.replaced.values().all(|old| old.table.id != *table));
         self.generations.retain(|job, _| !ids.contains(&ObjectId::from(*job)));
+        self.void_shards.retain(|job, _| !ids.contains(&ObjectId::from(*job)));
         if !tables.is_empty() {
             self.change_version(&VersionDelta { dropped: tables, ..VersionDelta::default() });
         }

@@ -14,6 +14,7 @@
 mod audit;
 pub mod budget;
 pub mod client;
+mod commit_conditions;
 pub mod connectors;
 mod control;
 mod ddl_executor;

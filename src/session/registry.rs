@@ -466,3 +466,7 @@ impl SessionEntry {
         }
     }
 }
+
+/// The advisory locks that a frontend has asked the log for, with the sessions of those that were granted.
+#[derive(Default)]
+pub(crate) struct AdvisoryRecords(pub Mutex<BTreeMap<u64, Option<Arc<SessionEntry>>>>);

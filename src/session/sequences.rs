@@ -1,8 +1,8 @@
 //! Sequence values, reserved from meta in blocks so that not every row waits for the Raft log.
 
+use crate::commit_conditions::CommitConditions;
 use crate::meta_client::MetaClient;
 use crate::session_catalog::SessionCatalog;
-use crate::write::conditions::CommitConditions;
 use async_trait::async_trait;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::sequence::Sequence;

@@ -3,48 +3,13 @@
 
 use crate::Store;
 use eddyline_protocol::store_change::StoreChange;
-use eddyline_types::{ErrorCause, ErrorKind, Result, TableId};
-use parking_lot::Mutex;
+use eddyline_types::{Result, TableId};
 use std::collections::BTreeSet;
-use tokio::sync::Notify;
-
-/// Files whose reads have failed. It is bounded by the files of the version.
-#[derive(Default)]
-pub(crate) struct SuspectFiles {
-    objects: Mutex<BTreeSet<String>>,
-    added: Notify,
-}
-
-impl SuspectFiles {
-    pub fn add(&self, object: &str) {
-        self.objects.lock().insert(object.to_owned());
-        self.added.notify_one();
-    }
-}
-
-/// `None` for damage. A file of a newer release is not damaged.
-pub(crate) fn readable<T>(result: Result<T>) -> Result<Option<T>> {
-    match result {
-        Err(error)
-            if error.kind() == ErrorKind::Corruption
-                && !error.is_caused_by(ErrorCause::NewerFormat) =>
-        {
-            Ok(None)
-        }
-        result => result.map(Some),
-    }
-}
 
 impl Store {
     /// Waits until a read has failed, and returns its file.
     pub async fn next_suspect(&self) -> String {
-        let suspects = &self.inner.context.suspects;
-        loop {
-            if let Some(object) = suspects.objects.lock().pop_first() {
-                return object;
-            }
-            suspects.added.notified().await;
-        }
+        self.inner.context.suspects.next().await
     }
 
     /// Verifies a file of the current version. Returns the change to record, if the version does

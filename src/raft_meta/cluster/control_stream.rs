@@ -1,13 +1,10 @@
 //! The control stream: the leader's ordered commands to a compute node, and the node's events in
 //! return.
 //!
-//! When the stream ends, the node stops all its shards and the leader reschedules them. So a node
-//! never runs shards for a leader that cannot reach it, and a new leader finds none running.
+//! When the stream ends, the leader reschedules the node's shards. The node keeps them for a while,
+//! and offers them to the next leader that it finds: see `follower` and `coordinator::adoption`.
 
-use super::leader::LeaderClient;
-use super::method;
 use crate::driver::NodeEvent;
-use crate::shard_tasks::ShardTasks;
 use async_trait::async_trait;
 use bytes::Bytes;
 use eddyline_protocol::control::{BuildRequest, ExecutorEvent, ShardExecutor};
@@ -24,21 +21,42 @@ use tokio::sync::{mpsc, oneshot};
 
 /// How long a send may make no progress.
 const SEND_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a node searches for a leader before it logs the failure and retries.
-const FIND_LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// From leader to node; mirrors [`ShardExecutor`].
 #[derive(Serialize, Deserialize)]
-enum ControlRequest {
-    Build { id: u64, build: BuildRequest },
-    Inject { attempt: u64, jobs: Vec<JobId>, barrier: Barrier },
-    CancelJobs { jobs: Vec<JobId> },
-    Reset { id: u64, jobs: Vec<JobId> },
+pub(super) enum ControlRequest {
+    Build {
+        id: u64,
+        build: BuildRequest,
+    },
+    Inject {
+        attempt: u64,
+        jobs: Vec<JobId>,
+        barrier: Barrier,
+    },
+    CancelJobs {
+        jobs: Vec<JobId>,
+    },
+    Reset {
+        id: u64,
+        jobs: Vec<JobId>,
+    },
+    /// This and the next are sent only to a node that has made an offer, which this one answers.
+    Adopt {
+        lead: u64,
+        jobs: Vec<JobId>,
+    },
+    InjectResumable {
+        attempt: u64,
+        jobs: Vec<JobId>,
+        barrier: Barrier,
+        hosts: u32,
+    },
 }
 
 /// From node to leader.
 #[derive(Serialize, Deserialize)]
-enum ControlResponse {
+pub(super) enum ControlResponse {
     Event(ExecutorEvent),
     /// A build or reset ended.
     Done {
@@ -47,11 +65,13 @@ enum ControlResponse {
     },
 }
 
-async fn send<T: Serialize>(to: &SendHalf<'_>, message: &T) -> Result<()> {
+pub(super) async fn send<T: Serialize>(to: &SendHalf<'_>, message: &T) -> Result<()> {
     to.send_long(&[&codec::encode(message)?], SEND_TIMEOUT).await
 }
 
-async fn next<T: DeserializeOwned>(from: &mut eddyline_rpc::ReceiveHalf<'_>) -> Result<Option<T>> {
+pub(super) async fn next<T: DeserializeOwned>(
+    from: &mut eddyline_rpc::ReceiveHalf<'_>,
+) -> Result<Option<T>> {
     from.next_long().await?.map(|bytes| codec::decode(&bytes)).transpose()
 }
 
@@ -98,6 +118,18 @@ impl ShardExecutor for RemoteExecutor {
         let _ = self.orders.send(ControlRequest::Inject { attempt, jobs: jobs.to_vec(), barrier });
     }
 
+    fn inject_resumable(&self, attempt: u64, jobs: Arc<[JobId]>, barrier: Barrier, hosts: u32) {
+        if hosts == 0 {
+            return self.inject(attempt, jobs, barrier);
+        }
+        let jobs = jobs.to_vec();
+        let _ = self.orders.send(ControlRequest::InjectResumable { attempt, jobs, barrier, hosts });
+    }
+
+    fn adopt(&self, lead: u64, jobs: Vec<JobId>) {
+        let _ = self.orders.send(ControlRequest::Adopt { lead, jobs });
+    }
+
     fn cancel_jobs(&self, jobs: &[JobId]) {
         let _ = self.orders.send(ControlRequest::CancelJobs { jobs: jobs.to_vec() });
     }
@@ -112,16 +144,19 @@ impl ShardExecutor for RemoteExecutor {
 pub(crate) async fn serve(
     nodes: &mpsc::UnboundedSender<NodeEvent>,
     node: NodeId,
+    has_offer: bool,
     stream: &mut RpcStream,
 ) -> Result<()> {
     let (sending, mut receiving) = stream.split();
     // An empty message confirms that this node is the leader.
     sending.send(Bytes::new(), SEND_TIMEOUT).await?;
+    let left = || Error::unavailable("the node has left");
+    let offer = if has_offer { Some(next(&mut receiving).await?.ok_or_else(left)?) } else { None };
     let (orders, mut queue) = mpsc::unbounded_channel();
     let answers: Arc<Mutex<PendingResponses>> = Arc::default();
     let executor = Arc::new(RemoteExecutor { orders, answers: answers.clone() });
     let deposed = || Error::unavailable("this node is no longer the meta leader");
-    nodes.send(NodeEvent::Up { node, executor }).map_err(|_| deposed())?;
+    nodes.send(NodeEvent::Up { node, executor, offer }).map_err(|_| deposed())?;
     let send_orders = async {
         // Ends when the leader drops the node's executor.
         while let Some(order) = queue.recv().await {
@@ -142,7 +177,7 @@ pub(crate) async fn serve(
                 }
             }
         }
-        Err(Error::unavailable("the node has left"))
+        Err(left())
     };
     let result: Result<()> = tokio::select! {
         result = send_orders => result,
@@ -151,71 +186,4 @@ pub(crate) async fn serve(
     let error = result.as_ref().err().cloned().unwrap_or_else(deposed);
     let _ = nodes.send(NodeEvent::Down { node, error });
     result
-}
-
-/// The node's side: executes the current leader's commands and reconnects indefinitely.
-pub async fn follow_leader(
-    leader: Arc<LeaderClient>,
-    node: NodeId,
-    executor: Arc<dyn ShardExecutor>,
-    mut events: mpsc::UnboundedReceiver<ExecutorEvent>,
-) {
-    loop {
-        let mut tasks = ShardTasks::new(executor.clone());
-        match session(&leader, node, &mut tasks, &mut events).await {
-            Ok(()) => tracing::info!("the meta leader closed the control stream"),
-            Err(error) => tracing::info!(%error, "lost connection to the meta leader"),
-        }
-        tasks.stop().await;
-        // Discard the events of stopped shards.
-        while events.try_recv().is_ok() {}
-    }
-}
-
-async fn session(
-    leader: &LeaderClient,
-    node: NodeId,
-    tasks: &mut ShardTasks,
-    events: &mut mpsc::UnboundedReceiver<ExecutorEvent>,
-) -> Result<()> {
-    let mut stream = leader
-        .open(method::CONTROL_STREAM, codec::encode(&node)?.into(), FIND_LEADER_TIMEOUT)
-        .await?;
-    tracing::info!(%node, "connected to the meta leader");
-
-    let (sending, mut receiving) = stream.split();
-    let (done, mut answers) = mpsc::unbounded_channel();
-    let respond = |id| {
-        let done = done.clone();
-        move |result: Result<()>| drop(done.send(ControlResponse::Done { id, error: result.err() }))
-    };
-    let obey = async {
-        while let Some(order) = next(&mut receiving).await? {
-            match order {
-                ControlRequest::Build { id, build } => tasks.build(build, respond(id)),
-                ControlRequest::Inject { attempt, jobs, barrier } => {
-                    tasks.executor.inject(attempt, jobs.into(), barrier)
-                }
-                ControlRequest::CancelJobs { jobs } => tasks.executor.cancel_jobs(&jobs),
-                ControlRequest::Reset { id, jobs } => tasks.reset(jobs, respond(id)),
-            }
-        }
-        Ok(())
-    };
-    let tell = async {
-        loop {
-            let said = tokio::select! {
-                Some(event) = events.recv() => ControlResponse::Event(event),
-                Some(answer) = answers.recv() => answer,
-                // The engine has ended.
-                else => return Ok(()),
-            };
-            send(&sending, &said).await?;
-        }
-    };
-    tokio::select! {
-        () = leader.replaced() => Err(Error::unavailable("the meta leader has changed")),
-        result = obey => result,
-        result = tell => result,
-    }
 }

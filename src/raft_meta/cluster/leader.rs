@@ -94,7 +94,7 @@ impl LeaderClient {
     }
 
     /// Waits until a leader other than `address` is announced.
-    async fn moved_from(&self, address: &str) {
+    pub(crate) async fn moved_from(&self, address: &str) {
         let mut announced = self.announced.subscribe();
         // The sender lives as long as we do.
         while announced.changed().await.is_ok() {
@@ -102,12 +102,6 @@ impl LeaderClient {
                 return;
             }
         }
-    }
-
-    /// Waits until the last known leader is replaced.
-    pub(crate) async fn replaced(&self) {
-        let address = self.last.lock().clone().unwrap_or_default();
-        self.moved_from(&address).await;
     }
 
     fn peer(&self, address: &str) -> RpcPeer {
@@ -132,12 +126,13 @@ impl LeaderClient {
 
     /// Runs `attempt` against members until it returns `Some` or `wait` has passed. A change of
     /// leader ends the attempt: it is retried if `again`, and otherwise has an unknown outcome.
+    /// Also returns the address that has answered.
     async fn with_leader<T, F>(
         &self,
         wait: Duration,
         again: bool,
         attempt: impl Fn(RpcConnection) -> F,
-    ) -> Result<T>
+    ) -> Result<(T, String)>
     where
         F: Future<Output = Option<Result<T>>>,
     {
@@ -169,8 +164,8 @@ impl LeaderClient {
                             }
                         };
                         if let Some(result) = result {
-                            *self.last.lock() = Some(address);
-                            return result;
+                            *self.last.lock() = Some(address.clone());
+                            return result.map(|answer| (answer, address));
                         }
                     }
                     Err(_) if last_error.sqlstate() == SKIPPED_RELEASE => {}
@@ -224,6 +219,7 @@ impl LeaderClient {
             clock::timeout(wait, self.with_leader(wait, ask.is_idempotent(), attempt))
                 .await
                 .unwrap_or_else(|| Err(Error::cancelled("timed out waiting for a response")))
+                .map(|(answer, _)| answer)
                 .inspect(|(_, commands)| self.note_committed(*commands))
         })
     }
@@ -239,8 +235,13 @@ impl LeaderClient {
         futures::future::join_all(requests).await.into_iter().flatten().collect()
     }
 
-    /// Opens a stream to the leader.
-    pub async fn open(&self, method: u32, opening: Bytes, wait: Duration) -> Result<RpcStream> {
+    /// Opens a stream to the leader, and returns it with the leader's address.
+    pub async fn open(
+        &self,
+        method: u32,
+        opening: Bytes,
+        wait: Duration,
+    ) -> Result<(RpcStream, String)> {
         let attempt = |connection: RpcConnection| {
             let opening = opening.clone();
             async move {

@@ -298,9 +298,11 @@ impl RpcHandler for MemberService {
                     let applied = raft.applied();
                     feed::serve(raft.state(), applied, || raft.is_current(), stream).await
                 }
-                method::CONTROL_STREAM => {
+                method::CONTROL_STREAM | method::CONTROL_STREAM_WITH_OFFER => {
                     let node: NodeId = codec::decode(&opening)?;
-                    control_stream::serve(&self.member.leader_state()?.nodes, node, stream).await
+                    let nodes = self.member.leader_state()?.nodes;
+                    let has_offer = method == method::CONTROL_STREAM_WITH_OFFER;
+                    control_stream::serve(&nodes, node, has_offer, stream).await
                 }
                 method::READ_LEASE => {
                     let LeaderState { leases, requests, .. } = self.member.leader_state()?;

@@ -1,14 +1,15 @@
 //! Meta in a cluster: leader discovery, state replication and control of compute nodes.
 //!
 //! Reading order: [`leader`] (client of the leader), [`feed`] (state replication to non-members),
-//! `control_stream` (commands to compute nodes), [`member`] (a member of the Raft group),
+//! `control_stream` and [`follower`] (commands to compute nodes), [`member`] (a member of the Raft group),
 //! `read_lease` and `lease_table` (linearizable reads).
 //!
 //! Invariants: non-members apply the same commands in the same order as members; a compute node has
-//! one leader, and runs shards only while its control stream is open.
+//! one leader, and keeps its shards without one for at most the node timeout.
 
-pub mod control_stream;
+mod control_stream;
 pub mod feed;
+pub mod follower;
 pub mod leader;
 mod lease_table;
 pub mod member;
@@ -26,4 +27,6 @@ pub mod method {
     pub const READ_LEASE: u32 = 0x113;
     /// Asks any member for a [`super::member::MemberDescription`].
     pub const DESCRIBE: u32 = 0x114;
+    /// Stream: a control stream that begins with the node's offer of its shards.
+    pub const CONTROL_STREAM_WITH_OFFER: u32 = 0x115;
 }

@@ -210,11 +210,12 @@ impl ReadLease {
     /// Keeps a stream to the leader open, which also shows it that this node is alive.
     async fn hold(&self) -> Result<()> {
         let opening = codec::encode(&self.node)?.into();
-        let mut stream = self.leader.open(method::READ_LEASE, opening, FIND_LEADER_TIMEOUT).await?;
+        let (mut stream, address) =
+            self.leader.open(method::READ_LEASE, opening, FIND_LEADER_TIMEOUT).await?;
         let (sending, receiving) = stream.split();
         let (grants, granted) = mpsc::channel(1);
         tokio::select! {
-            () = self.leader.replaced() => Err(Error::unavailable("the meta leader has changed")),
+            () = self.leader.moved_from(&address) => Err(Error::unavailable("the meta leader has changed")),
             result = self.renew(&sending, granted) => result,
             result = self.report(&sending) => result,
             result = self.listen(receiving, grants) => result,

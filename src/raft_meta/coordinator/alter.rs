@@ -5,9 +5,11 @@
 //! and rebuild. Unlike after a failure, nothing is lost and no reader has seen non-durable rows.
 //! Statements in the table's queue are told to retry.
 
+use super::LEAD_SHIFT;
 use super::commit::ChangeOrigin;
 use super::domain::BarrierFlow;
 use super::domain::DomainPhase;
+use super::domain::JobState;
 use super::recovery::quarantined;
 use super::{BarrierCoordinator, MetaReply, OpId, ReplyTicket, shutting_down};
 use crate::command::{ChangeOutcome, MetaChange};
@@ -62,18 +64,22 @@ impl BarrierCoordinator {
 
     /// Restarts the jobs of tables that were salvaged: their shards may cache rows that are gone.
     pub(super) fn note_salvaged(&mut self, salvaging: &BTreeSet<TableId>) {
-        let done = &self.salvaging - salvaging;
-        self.salvaging.clone_from(salvaging);
-        if done.is_empty() {
+        if self.salvaging == *salvaging {
             return;
         }
-        let owners = self
-            .jobs
-            .iter()
-            .filter(|(_, state)| state.tables.iter().any(|table| done.contains(table)));
-        for (job, domain) in
-            Vec::from_iter(owners.filter_map(|(job, state)| Some((*job, state.domain?))))
-        {
+        let owners = |tables: BTreeSet<TableId>| {
+            let owns = |state: &&JobState| state.tables.iter().any(|table| tables.contains(table));
+            Vec::from_iter(
+                self.jobs.values().filter(owns).map(|state| (state.job.id, state.domain)),
+            )
+        };
+        let begun = owners(salvaging - &self.salvaging);
+        let done = owners(&self.salvaging - salvaging);
+        self.salvaging.clone_from(salvaging);
+        // The next leader would not know that they have to restart.
+        let jobs = begun.into_iter().map(|(job, _)| job).collect();
+        self.void_shards(jobs, (self.lead + 1) << LEAD_SHIFT);
+        for (job, domain) in done.into_iter().filter_map(|(job, domain)| Some((job, domain?))) {
             self.fail_domain(domain, None, Error::unavailable(format!("job {job} was repaired")));
         }
     }

@@ -84,7 +84,7 @@ impl BarrierCoordinator {
             kind: plan.kind,
             injected_us: self.now.mono_us,
             injected_ms: self.now.unix_ms,
-            jobs: jobs.clone(),
+            jobs,
             attaches: plan.attaches,
             drops: plan.drops,
             urgent: checkpoint && domain.requested,
@@ -107,8 +107,7 @@ impl BarrierCoordinator {
         domain.eager = false;
         domain.last_barrier_us = self.now.mono_us;
         domain.creating_rounds = domain.creating_rounds.saturating_add(1);
-        let attempt = domain.attempt;
-        self.send_barrier(attempt, jobs, barrier);
+        self.send_barrier(barrier);
         // A transaction may wait for just this barrier.
         self.progress |= !self.colocations.is_empty() || !self.alters.is_empty();
     }

@@ -40,6 +40,8 @@ pub(super) enum ChangeOrigin {
     Register(ReplyTicket),
     /// A request that waits for all earlier changes.
     Confirm(ReplyTicket),
+    /// Shards may no longer be adopted.
+    Void,
     /// An epoch reservation.
     Reserve(Epoch),
     /// A checkpoint, with the creates that it completes and the gate whose changes it carries.
@@ -236,45 +238,55 @@ impl BarrierCoordinator {
         self.note_drained(state);
         self.note_salvaged(&state.version.salvaging);
         for (origin, outcome) in batch.origins.into_iter().zip(outcomes) {
-            match origin {
-                ChangeOrigin::Internal => {}
-                ChangeOrigin::Create(op) => self.created(op, outcome),
-                ChangeOrigin::Activate(op) => self.finish_create(op),
-                ChangeOrigin::Abandon(op) => self.abandoned(op),
-                ChangeOrigin::Drop(op) => self.dropped(op, outcome),
-                ChangeOrigin::Catalog(ticket) => self.catalog_changed(ticket, outcome, &dropped),
-                ChangeOrigin::Alter(op) => self.altered(op, outcome),
-                ChangeOrigin::Recover(ticket, jobs) => self.recovered(ticket, &jobs),
-                ChangeOrigin::Compact(ticket) => {
-                    self.reply(ticket, Ok(MetaReply::Compacted(outcome == ChangeOutcome::Done)))
-                }
-                ChangeOrigin::Confirm(ticket) => self.reply(ticket, Ok(MetaReply::Done)),
-                ChangeOrigin::Register(ticket) => {
-                    let result = match outcome {
-                        ChangeOutcome::Registered(node) => Ok(MetaReply::Registered(node)),
-                        ChangeOutcome::Rejected(rejection) => Err(rejection.to_error()),
-                        ChangeOutcome::Done | ChangeOutcome::Created(_) => {
-                            Err(Error::internal("node registration returned no ID"))
-                        }
-                    };
-                    self.reply(ticket, result);
-                }
-                ChangeOrigin::Reserve(upto) => {
-                    self.reserving = false;
-                    self.epochs.reserved(upto);
-                    std::mem::take(&mut self.schedule.without_epoch)
-                        .into_iter()
-                        .for_each(|id| self.domains.mark(id));
-                }
-                ChangeOrigin::Commit { domain, epoch, ready, gate } => {
-                    self.committed(domain, epoch, &ready, &outcome, gate.is_some());
-                    gate.into_iter().for_each(|op| self.gate_committed(op, &outcome, &dropped));
-                }
-            }
+            self.note_outcome(origin, outcome, &dropped);
         }
         dropped.retain(|job| !self.is_being_dropped(*job));
         self.end_dropped(None, dropped);
         self.settle_all();
+    }
+
+    fn note_outcome(
+        &mut self,
+        origin: ChangeOrigin,
+        outcome: ChangeOutcome,
+        dropped: &BTreeSet<JobId>,
+    ) {
+        match origin {
+            ChangeOrigin::Internal => {}
+            ChangeOrigin::Void => self.void_recorded(),
+            ChangeOrigin::Create(op) => self.created(op, outcome),
+            ChangeOrigin::Activate(op) => self.finish_create(op),
+            ChangeOrigin::Abandon(op) => self.abandoned(op),
+            ChangeOrigin::Drop(op) => self.dropped(op, outcome),
+            ChangeOrigin::Catalog(ticket) => self.catalog_changed(ticket, outcome, dropped),
+            ChangeOrigin::Alter(op) => self.altered(op, outcome),
+            ChangeOrigin::Recover(ticket, jobs) => self.recovered(ticket, &jobs),
+            ChangeOrigin::Compact(ticket) => {
+                self.reply(ticket, Ok(MetaReply::Compacted(outcome == ChangeOutcome::Done)))
+            }
+            ChangeOrigin::Confirm(ticket) => self.reply(ticket, Ok(MetaReply::Done)),
+            ChangeOrigin::Register(ticket) => {
+                let result = match outcome {
+                    ChangeOutcome::Registered(node) => Ok(MetaReply::Registered(node)),
+                    ChangeOutcome::Rejected(rejection) => Err(rejection.to_error()),
+                    ChangeOutcome::Done | ChangeOutcome::Created(_) => {
+                        Err(Error::internal("node registration returned no ID"))
+                    }
+                };
+                self.reply(ticket, result);
+            }
+            ChangeOrigin::Reserve(upto) => {
+                self.reserving = false;
+                self.epochs.reserved(upto);
+                std::mem::take(&mut self.schedule.without_epoch)
+                    .into_iter()
+                    .for_each(|id| self.domains.mark(id));
+            }
+            ChangeOrigin::Commit { domain, epoch, ready, gate } => {
+                self.committed(domain, epoch, &ready, &outcome, gate.is_some());
+                gate.into_iter().for_each(|op| self.gate_committed(op, &outcome, dropped));
+            }
+        }
     }
 
     fn catalog_changed(

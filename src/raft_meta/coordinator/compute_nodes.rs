@@ -3,11 +3,12 @@
 //! Fans out requests for domains and jobs to nodes, and merges the nodes' responses.
 //! Invariant: a response counts once, and only from a node and attempt that were addressed.
 
+use super::domain::InFlightBarrier;
 use super::{BarrierCoordinator, BuildTarget, CoordinatorEffect, CoordinatorEvent};
 use crate::placement;
 use eddyline_protocol::control::{BuildJob, BuildRequest, ExecutorEvent, ShardPlacement};
 use eddyline_protocol::plan::FragmentHead;
-use eddyline_protocol::{Barrier, BarrierMutation, VersionDelta};
+use eddyline_protocol::{Barrier, BarrierKind, Job, VersionDelta};
 use eddyline_types::ErrorCause;
 use eddyline_types::{DomainId, Epoch, Error, FragmentId, JobId, NodeId, Result};
 use std::collections::{BTreeMap, BTreeSet};
@@ -65,10 +66,49 @@ impl ComputeNodes {
         ComputeNodes { expected, expected_until_us, ..ComputeNodes::default() }
     }
 
+    /// When the nodes of the last leader have connected, or are no longer waited for.
+    pub fn complete_at_us(&self) -> u64 {
+        if self.expected.is_subset(&self.nodes) { 0 } else { self.expected_until_us }
+    }
+
     /// When shards may be placed; `None`: not until a node connects.
     pub fn ready_at_us(&self) -> Option<u64> {
-        let is_complete = self.expected.is_subset(&self.nodes);
-        (!self.nodes.is_empty()).then_some(if is_complete { 0 } else { self.expected_until_us })
+        (!self.nodes.is_empty()).then(|| self.complete_at_us())
+    }
+
+    /// Takes over a running job. `places` also has its inputs.
+    pub fn adopt(&mut self, job: &Job, places: &ShardPlacement) {
+        self.hosts.insert(job.id, placement::hosts(job, places));
+        for fragment in &job.graph.fragments {
+            self.set_place(fragment.id, places.get(&fragment.id).cloned());
+            if matches!(fragment.head, FragmentHead::Dml { .. }) {
+                self.queue_node = self.place(fragment.id);
+            }
+        }
+    }
+
+    /// Waits for the reports of some nodes about a barrier.
+    pub fn expect_barrier(
+        &mut self,
+        domain: DomainId,
+        attempt: u64,
+        barrier: &InFlightBarrier,
+        hosts: BTreeSet<NodeId>,
+    ) {
+        let is_checkpoint = barrier.kind == BarrierKind::Checkpoint;
+        let round = BarrierRound {
+            domain,
+            attempt,
+            jobs: barrier.jobs.clone(),
+            is_checkpoint,
+            uploading: if is_checkpoint { hosts.clone() } else { BTreeSet::new() },
+            collecting: hosts,
+            rows: 0,
+            backfilled: BTreeMap::new(),
+            delta: VersionDelta::default(),
+            drops: barrier.drops.iter().copied().collect(),
+        };
+        self.rounds.insert(barrier.epoch, round);
     }
 
     /// Where the first shard of a fragment is.
@@ -253,36 +293,25 @@ impl BarrierCoordinator {
             .insert(target, PendingNodeRequest { missing: hosts, jobs, error: None });
     }
 
-    /// Sends a barrier into jobs. Answered by [`BarrierCoordinator::collected`] and, after a
-    /// checkpoint, [`BarrierCoordinator::uploaded`].
-    pub(super) fn send_barrier(&mut self, attempt: u64, jobs: Arc<[JobId]>, barrier: Barrier) {
-        let hosts = self.compute_nodes.hosts_of(&jobs);
-        for node in &hosts {
-            let here = self.compute_nodes.hosted_jobs(*node, &jobs).into();
+    /// Sends the barrier that its domain is collecting. Answered by
+    /// [`BarrierCoordinator::collected`] and, after a checkpoint, [`BarrierCoordinator::uploaded`].
+    pub(super) fn send_barrier(&mut self, barrier: Barrier) {
+        let Some(domain) = self.domains.get(&barrier.domain) else { return };
+        let Some(in_flight) = &domain.collecting else { return };
+        let attempt = domain.attempt;
+        let nodes = self.compute_nodes.hosts_of(&in_flight.jobs);
+        // Only this coordinator knows what must be committed with the rows behind a gate.
+        let is_resumable = !domain.is_gated() && self.adoption.all_keep_shards(&nodes);
+        for node in &nodes {
             self.effects.push(CoordinatorEffect::Inject {
                 node: *node,
                 attempt,
-                jobs: here,
+                jobs: self.compute_nodes.hosted_jobs(*node, &in_flight.jobs).into(),
                 barrier: barrier.clone(),
+                hosts: if is_resumable { nodes.len() as u32 } else { 0 },
             });
         }
-        let drops = match barrier.mutation.as_deref() {
-            Some(BarrierMutation::Drop { jobs }) => jobs.clone(),
-            _ => Vec::new(),
-        };
-        let round = BarrierRound {
-            domain: barrier.domain,
-            attempt,
-            jobs,
-            is_checkpoint: barrier.is_checkpoint(),
-            uploading: if barrier.is_checkpoint() { hosts.clone() } else { BTreeSet::new() },
-            collecting: hosts,
-            rows: 0,
-            backfilled: BTreeMap::new(),
-            delta: VersionDelta::default(),
-            drops,
-        };
-        self.compute_nodes.rounds.insert(barrier.epoch, round);
+        self.compute_nodes.expect_barrier(barrier.domain, attempt, in_flight, nodes);
     }
 
     /// Tells the jobs' shards to discard their work and only forward barriers.
@@ -418,7 +447,7 @@ impl BarrierCoordinator {
         }
     }
 
-    /// A compute node has connected; it has no shards.
+    /// A compute node has connected. It has no shards but those that are adopted.
     pub(super) fn node_up(&mut self, node: NodeId) {
         if self.compute_nodes.nodes.contains(&node) {
             self.node_down(node, &Error::unavailable(format!("compute node {node} restarted")));
@@ -450,10 +479,10 @@ impl BarrierCoordinator {
         };
         let (builds, resets) =
             (waits(&self.compute_nodes.builds), waits(&self.compute_nodes.resets));
-        let hit: BTreeSet<DomainId> = (self.compute_nodes.hosts.iter())
-            .filter(|(_, hosts)| hosts.contains(&node))
-            .filter_map(|(job, _)| self.jobs.get(job)?.domain)
-            .collect();
+        let hosted = self.compute_nodes.hosts.iter().filter(|(_, hosts)| hosts.contains(&node));
+        let hosted = Vec::from_iter(hosted.map(|(job, _)| *job));
+        let hit = BTreeSet::from_iter(hosted.iter().filter_map(|job| self.jobs.get(job)?.domain));
+        self.void_shards_of(node, hosted);
         for target in builds {
             self.node_built(node, target, Err(error.clone()));
         }

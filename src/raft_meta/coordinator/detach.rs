@@ -33,7 +33,7 @@ impl BarrierCoordinator {
         }
         for (_, state) in self.jobs.iter_mut().filter(|(job, _)| cut.contains(job)) {
             state.frontier.collected = state.frontier.committed;
-            state.frontier.generation += 1;
+            state.end_generation(self.lead);
             state.generation = state.frontier.generation;
             state.rolled_back_by = Some(error.clone());
         }

@@ -368,6 +368,12 @@ impl JobState {
         }
     }
 
+    /// Moves its frontier to a new generation. That is one of this coordinator's, also if the job
+    /// was adopted.
+    pub fn end_generation(&mut self, lead: u64) {
+        self.frontier.generation = (self.frontier.generation + 1).max(lead << super::LEAD_SHIFT);
+    }
+
     /// A checkpoint is committed, in the generation that proposed it.
     pub fn commit(&mut self, epoch: Epoch) {
         self.committed = epoch;

@@ -76,7 +76,7 @@ impl BarrierCoordinator {
         for job in &domain.jobs {
             if let Some(state) = self.jobs.get_mut(job) {
                 state.frontier.collected = state.frontier.committed;
-                state.frontier.generation += 1;
+                state.end_generation(self.lead);
                 state.backfilled = None;
                 state.required_locks.clear();
                 state.rolled_back_by = Some(reason.clone());
@@ -171,7 +171,8 @@ impl BarrierCoordinator {
 
     /// Decides between rebuild and quarantine once a failed domain has nothing in flight.
     fn settle(&mut self, id: DomainId) {
-        if self.domains.get(&id).is_none_or(|d| !d.checkpoints.is_empty()) {
+        let is_committing = self.domains.get(&id).is_none_or(|d| !d.checkpoints.is_empty());
+        if is_committing || !self.adoption.is_settled() {
             return;
         }
         let Some(mut domain) = self.domains.remove(&id) else { return };

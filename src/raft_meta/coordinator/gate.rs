@@ -289,7 +289,12 @@ impl BarrierCoordinator {
                 .iter()
                 .filter_map(|job| Some((*job, self.jobs.get(job)?.generation)))
                 .collect();
-            self.answer_gate(op, Ok(MetaReply::Generations(generations)));
+            let reply = if self.catalog.is_upgrading() {
+                MetaReply::Generations(generations)
+            } else {
+                MetaReply::GateOpened { generations, lead: self.lead }
+            };
+            self.answer_gate(op, Ok(reply));
         }
         GateState::Open(id)
     }

@@ -4,6 +4,7 @@
 
 use crate::command::{ChangeOutcome, MetaChange};
 use crate::request::MetaRequest;
+use crate::shard_offer::ShardOffer;
 use crate::state::MetaState;
 use eddyline_protocol::control::{BuildRequest, ExecutorEvent};
 use eddyline_protocol::{Barrier, Frontiers};
@@ -67,7 +68,9 @@ impl Default for CoordinatorConfig {
 pub enum CoordinatorEvent {
     /// Time passed.
     Tick,
-    /// A compute node connected. It has no shards.
+    /// A compute node that is about to be up has these shards. Answered by `Adopt`.
+    Offer { node: NodeId, offer: ShardOffer },
+    /// A compute node connected. It has no shards but those of its offer.
     NodeUp { node: NodeId },
     /// A compute node and its shards are lost.
     NodeDown { node: NodeId, error: Error },
@@ -125,7 +128,11 @@ pub enum CoordinatorEffect {
         attempt: u64,
         jobs: Arc<[JobId]>,
         barrier: Barrier,
+        /// See [`eddyline_protocol::control::ShardExecutor::inject_resumable`].
+        hosts: u32,
     },
+    /// Tell a node which jobs of its offer go on. It ends the others.
+    Adopt { node: NodeId, lead: u64, jobs: Vec<JobId> },
     /// Tell shards that their jobs were dropped. Not answered.
     CancelJobs { node: NodeId, jobs: Vec<JobId> },
     /// End shards. Answered by `ResetDone`.
@@ -159,6 +166,12 @@ pub enum MetaReply {
     Lease(u64),
     /// The generation of each job behind an open gate.
     Generations(Vec<(JobId, u64)>),
+    /// The same with the coordinator's number, outside a rolling upgrade.
+    GateOpened {
+        generations: Vec<(JobId, u64)>,
+        #[serde(serialize_with = "eddyline_protocol::codec::needs::<27, _, _>")]
+        lead: u64,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -17,8 +17,9 @@
 //! (quarantine without a rollback), `recovery` (RECOVER), `ddl` (CREATE, DROP), `merge_split`,
 //! `alter` (ALTER TABLE), `rebalance`, `colocation` (multi-table transactions), `gate`
 //! (transactions with DDL), `group_commit`, `commit` (the Raft command), `compactor` (its lease),
-//! `conditions` (what a checkpoint relies on), `waiters`.
+//! `conditions` (what a checkpoint relies on), `adoption` (the shards of the last leader), `waiters`.
 
+mod adoption;
 mod alter;
 mod barriers;
 mod colocation;
@@ -95,6 +96,7 @@ pub struct BarrierCoordinator {
     /// The tables that it is salvaging.
     salvaging: BTreeSet<TableId>,
     compute_nodes: ComputeNodes,
+    adoption: adoption::ShardAdoption,
     domains: TrackedMap<DomainId, BarrierDomain>,
     schedule: schedule::DomainSchedule,
     jobs: TrackedMap<JobId, JobState>,
@@ -144,8 +146,7 @@ enum ShutdownPhase {
 
 impl BarrierCoordinator {
     /// The coordinator of a leader that has applied its whole log. Jobs of interrupted statements
-    /// are dropped with the first command; quarantined ones stay so; the rest is built by the first
-    /// `step`.
+    /// are dropped with the first command; quarantined ones stay so; the rest is adopted or built.
     pub fn new(config: CoordinatorConfig, term: u64, state: &MetaState, now: ClockReading) -> Self {
         let mut this = BarrierCoordinator {
             paused: config.paused,
@@ -157,8 +158,9 @@ impl BarrierCoordinator {
             next_row_id: state.next_row_id,
             catalog: state.catalog.clone(),
             version: state.version.id,
-            salvaging: state.version.salvaging.clone(),
+            salvaging: BTreeSet::new(),
             compute_nodes: ComputeNodes::new(state.compute_nodes(), now.mono_us + NODES_WAIT_US),
+            adoption: adoption::ShardAdoption::new(state),
             domains: TrackedMap::new(),
             schedule: schedule::DomainSchedule::default(),
             jobs: TrackedMap::new(),
@@ -236,6 +238,7 @@ impl BarrierCoordinator {
                 commit::ChangeOrigin::Internal,
             ));
         }
+        self.note_salvaged(&state.version.salvaging);
         self.reserve_epochs_now();
         for jobs in placement::components(&running, |j| self.upstream(j)) {
             self.new_domain(jobs);
@@ -272,6 +275,7 @@ impl BarrierCoordinator {
         }
         match event {
             CoordinatorEvent::Tick => {}
+            CoordinatorEvent::Offer { node, offer } => self.shards_offered(node, offer),
             CoordinatorEvent::NodeUp { node } => self.node_up(node),
             CoordinatorEvent::NodeDown { node, error } => self.node_down(node, &error),
             CoordinatorEvent::Executor { node, event } => self.node_reported(node, event),
@@ -280,7 +284,11 @@ impl BarrierCoordinator {
             }
             CoordinatorEvent::ResetDone { node, target } => self.node_reset(node, target),
             CoordinatorEvent::Proposed { result, state } => self.proposed(result, &state),
-            CoordinatorEvent::Request { ticket, request } => self.handle_request(ticket, request),
+            CoordinatorEvent::Request { ticket, request } => {
+                if let Some(request) = self.adoption.admit(ticket, request) {
+                    self.handle_request(ticket, request);
+                }
+            }
         }
     }
 
@@ -365,6 +373,7 @@ impl BarrierCoordinator {
                 self.dispatch(event);
                 self.progress = true;
             }
+            self.advance_adoption();
             self.advance_ddl();
             self.advance_colocations();
             self.advance_alters();
@@ -405,6 +414,7 @@ impl BarrierCoordinator {
             .chain(self.gate_deadline_us())
             .chain(self.moves_deadline_us())
             .chain(self.linger_until_us)
+            .chain((!self.adoption.is_decided()).then(|| self.compute_nodes.complete_at_us()))
             .min()
     }
 

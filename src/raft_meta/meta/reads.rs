@@ -26,7 +26,7 @@ impl MetaHandle {
     /// replacement of a silent leader takes.
     pub async fn synchronize(&self) -> Result<()> {
         let Some(lease) = &self.inner.read_lease else { return Ok(()) };
-        if lease.acquire(2 * self.inner.config.raft.transport.node_timeout(), SHORT_WAIT).await {
+        if lease.acquire(2 * self.node_timeout(), SHORT_WAIT).await {
             return Ok(());
         }
         Err(Error::unavailable("this node cannot confirm that it is up to date")
@@ -56,6 +56,10 @@ impl MetaHandle {
         {
             lease.publish(command).await;
         }
+    }
+
+    pub(crate) fn node_timeout(&self) -> Duration {
+        self.inner.config.raft.transport.node_timeout()
     }
 
     pub fn advisory_locks(&self) -> AdvisoryLocks {

@@ -6,13 +6,11 @@
 
 use super::SessionControl;
 use crate::Frontend;
-use crate::registry::SessionEntry;
 use eddyline_env::{clock, random, spawn};
 use eddyline_protocol::advisory::{AdvisoryChange, AdvisoryLock};
 use eddyline_serving::LockGuard;
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,10 +18,6 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a statement waits for a release, which then goes on in the background.
 const RELEASE_WAIT: Duration = Duration::from_secs(2);
-
-/// The locks that a frontend has asked the log for, with the sessions of those that were granted.
-#[derive(Default)]
-pub(crate) struct AdvisoryRecords(Mutex<BTreeMap<u64, Option<Arc<SessionEntry>>>>);
 
 /// One acquisition. It is released on drop.
 pub(crate) struct HeldAdvisoryLock {

@@ -9,6 +9,7 @@ pub(crate) mod caches;
 
 use crate::budget::ClientMemoryAccount;
 use crate::client::{CancelKey, ClientProtocol, DATABASE, SessionOptions};
+use crate::commit_conditions::CommitConditions;
 use crate::control::SessionControl;
 use crate::feeds::cursor::FeedCursor;
 use crate::frontend::Frontend;
@@ -22,7 +23,6 @@ use crate::statement::{NamedStatement, PreparedStatement, SessionStatement};
 use crate::transaction::{SessionTransaction, TransactionStatus};
 use crate::variable_specs::NO_ROLE;
 use crate::variables::SessionVariables;
-use crate::write::conditions::CommitConditions;
 use arrow::datatypes::SchemaRef;
 use caches::{PlanCache, WireStatements};
 use eddyline_env::clock;
@@ -340,6 +340,13 @@ impl Session {
     /// Makes a suspended statement the running one again, with a full `statement_timeout`.
     pub fn resume(&self, statement: SuspendedStatement) {
         self.entry.resume(statement, self.variables.millis("statement_timeout"));
+    }
+
+    /// Outside a transaction, earlier statements are no condition.
+    pub(crate) fn forget_conditions(&self) {
+        if !self.transaction.is_open() {
+            *self.conditions.0.lock() = Default::default();
+        }
     }
 
     /// Begins the implicit transaction of a multi-statement query, or of the messages up to a Sync.

@@ -6,63 +6,10 @@
 
 use super::request::{ChangesByTable, CommitLevel, within_commit_timeout};
 use crate::Session;
-use eddyline_serving::{CancelToken, ReadPoint};
-use eddyline_types::{Epoch, Error, ErrorKind, JobId, ObjectId, Result, SqlState};
-use parking_lot::Mutex;
+use crate::commit_conditions::EarlyReads;
+use eddyline_serving::CancelToken;
+use eddyline_types::{Error, ErrorKind, JobId, ObjectId, Result, SqlState};
 use std::collections::BTreeMap;
-
-/// The newest epoch that was read of a job, by generation.
-type EarlyReads = BTreeMap<(JobId, u64), Epoch>;
-
-#[derive(Default)]
-pub(crate) struct CommitConditions(Mutex<Conditions>);
-
-#[derive(Default)]
-struct Conditions {
-    reads: EarlyReads,
-    /// The version of each sequence at its first number.
-    sequences: BTreeMap<ObjectId, u64>,
-    /// A write has found nothing to change.
-    has_empty_write: bool,
-}
-
-impl CommitConditions {
-    /// Records the relations that a point shows beyond their last checkpoint.
-    pub fn note_reads(&self, point: &ReadPoint, reads: &[ObjectId]) {
-        for id in reads {
-            // An index is rolled back with its table.
-            let index = point.catalog().relations.get(id).and_then(|relation| relation.index());
-            let id = index.map_or(*id, |index| index.table);
-            let Some(frontier) = point.frontier(id) else { continue };
-            let durable = frontier.committed.max(point.committed(id));
-            if frontier.collected > durable && point.epoch(id).is_ok_and(|read| read > durable) {
-                self.0.lock().reads.insert((id.into(), frontier.generation), frontier.collected);
-            }
-        }
-    }
-
-    pub fn note_sequence(&self, sequence: ObjectId, version: u64) {
-        self.0.lock().sequences.entry(sequence).or_insert(version);
-    }
-
-    /// The session sets the sequence itself.
-    pub fn forget_sequence(&self, sequence: ObjectId) {
-        self.0.lock().sequences.remove(&sequence);
-    }
-
-    pub fn note_empty_write(&self) {
-        self.0.lock().has_empty_write = true;
-    }
-}
-
-impl Session {
-    /// Outside a transaction, earlier statements are no condition.
-    pub(crate) fn forget_conditions(&self) {
-        if !self.transaction.is_open() {
-            *self.conditions.0.lock() = Conditions::default();
-        }
-    }
-}
 
 /// Checks the conditions of a commit, and attaches to `rows` those that are checked later. Without
 /// `may_name_generation` all early reads are waited for. Returns those that are not.

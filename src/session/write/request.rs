@@ -295,12 +295,13 @@ impl Retryable for CommitSubmission<'_> {
                 rewiring,
                 spills,
             };
-            let MetaReply::Generations(generations) =
-                cancel.race(coordinator.request(open)).await?
-            else {
-                return Err(Error::internal("meta opened a gate without generations"));
+            let (generations, lead) = match cancel.race(coordinator.request(open)).await? {
+                MetaReply::GateOpened { generations, lead } => (generations, lead),
+                MetaReply::Generations(generations) => (generations, 0),
+                _ => return Err(Error::internal("meta opened a gate without generations")),
             };
             for (table, changes) in &mut request.rows {
+                changes.gate_lead = lead;
                 changes.generation = generations
                     .iter()
                     .find(|(job, _)| *job == JobId::from(*table))
@@ -391,7 +392,7 @@ impl CommitSubmission<'_> {
     async fn write_parts(&mut self) -> Result<Option<Epoch>> {
         let CommitRequest { rows, spilled, .. } = &mut self.request;
         let mut epoch = None;
-        for (table, DmlChanges { generation, watermark, .. }) in std::mem::take(rows) {
+        for (table, DmlChanges { generation, gate_lead, watermark, .. }) in std::mem::take(rows) {
             let Some(changes) = spilled.remove(&table) else { continue };
             // Each dependent may hold a copy of a part.
             let copies = self.session.frontend.catalog().with_dependents([table]).len() + 1;
@@ -399,7 +400,8 @@ impl CommitSubmission<'_> {
                 (self.session.frontend.serving().store().spill_bytes() / copies).max(1),
             );
             while let Some(part) = parts.try_next().await? {
-                let part = DmlChanges { generation, watermark: watermark.clone(), ..part };
+                let part =
+                    DmlChanges { generation, gate_lead, watermark: watermark.clone(), ..part };
                 epoch = Some(self.session.frontend.dml().write(vec![(table, part)]).await?.epoch);
                 fail_point("part")?;
             }

@@ -10,6 +10,7 @@ pub(crate) mod format;
 pub(crate) mod packed;
 pub(crate) mod read;
 pub(crate) mod remote;
+mod suspects;
 mod wide;
 pub(crate) mod write;
 

@@ -9,8 +9,8 @@ use super::format::{
     FULL_KEY, SectionEntry, SectionIndex, SstExtent, TAIL, crc, decode_footer, decode_tail,
 };
 use super::remote::{PrefetchBudget, RecentReads};
+use super::suspects::{SuspectFiles, readable};
 use crate::block::{SortedBlock, key_prefix};
-use crate::damage::{SuspectFiles, readable};
 use crate::filter::BloomFilter;
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;

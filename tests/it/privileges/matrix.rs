@@ -94,6 +94,8 @@ const STATEMENTS: &[(&str, &str, Rule)] = &[
     ("DropBackup", "ALTER SYSTEM DROP BACKUP 'b'", Superuser),
     ("Node", "ALTER SYSTEM REMOVE NODE 77", Superuser),
     ("VerifyStore", "VERIFY STORE", Superuser),
+    ("ResetClock", "ALTER SYSTEM RESET CLOCK", Superuser),
+    ("Repair", "REPAIR TABLE nothing", Superuser),
     ("ShowDefinitions", "SHOW DEFINITIONS", Anyone),
     (
         "Apply",
@@ -161,6 +163,8 @@ const CHANGES: &[(&str, &str, Rule)] = &[
     ("SetFailedJob", "", Internal),
     ("SetFaults", "", Internal),
     ("ExpirePredecessors", "", Internal),
+    ("Advisory", "", Internal),
+    ("Store", "", Internal),
     (
         "SetBackfillRateLimit",
         "ALTER MATERIALIZED VIEW private.copy SET backfill_rate_limit = 1",

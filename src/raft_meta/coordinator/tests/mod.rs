@@ -182,6 +182,7 @@ impl CoordinatorFixture {
     fn show(&mut self, effect: CoordinatorEffect) -> Option<String> {
         Some(match effect {
             CoordinatorEffect::CancelJobs { .. } => return None,
+            CoordinatorEffect::Adopt { jobs, .. } => format!("adopt {} jobs", jobs.len()),
             CoordinatorEffect::Build {
                 build: BuildRequest { domain, attempt, jobs, .. }, ..
             } => {
@@ -261,6 +262,7 @@ impl CoordinatorFixture {
                 format!("commit d{} {}{ready}", commit.domain, self.epoch(commit.epoch))
             }
             MetaChange::ReserveRowIds { .. } => "row IDs".into(),
+            MetaChange::VoidShards { jobs, .. } => format!("void {} jobs", jobs.len()),
             MetaChange::CommitCompaction { .. } => "compaction".into(),
             MetaChange::Catalog(change) => format!("{change:?}"),
             MetaChange::Register { info, .. } => format!("register {}", info.address),

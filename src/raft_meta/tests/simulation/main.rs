@@ -238,9 +238,9 @@ impl MetaSimulation {
             println!("{:>9} {effect:?}", self.now_us);
         }
         match effect {
-            CoordinatorEffect::CancelJobs { .. } => {}
+            CoordinatorEffect::CancelJobs { .. } | CoordinatorEffect::Adopt { .. } => {}
             CoordinatorEffect::Build { node, target, build } => self.build(node, target, build),
-            CoordinatorEffect::Inject { node, attempt, jobs, barrier } => {
+            CoordinatorEffect::Inject { node, attempt, jobs, barrier, .. } => {
                 self.inject(node, attempt, jobs, barrier)
             }
             CoordinatorEffect::Reset { node, target, jobs } => {
