@@ -13,7 +13,7 @@ import pytest
 import requests
 
 from harness import TIMEOUT, Cluster, connect, state, texts, until
-from harness.network import ProxiedCluster
+from harness.network import NamespaceCluster, ProxiedCluster
 
 SMALL = ("server-0", "frontend-0", "frontend-1")
 TABLE = "CREATE TABLE t (k int PRIMARY KEY, v int)"
@@ -198,14 +198,17 @@ def random_faults(cluster, seed):
 
 
 @pytest.mark.parametrize(
-    ("seed", "seconds"),
+    ("network", "seed", "seconds"),
     [
-        (0, 8),
-        *(pytest.param(seed, 60, marks=pytest.mark.nightly) for seed in (1, 2, 3)),
+        (ProxiedCluster, 0, 8),
+        *(
+            pytest.param(NamespaceCluster, seed, 60, marks=pytest.mark.nightly)
+            for seed in (1, 2, 3)
+        ),
     ],
 )
-def test_reads_of_a_row_are_linearizable(tmp_path, seed, seconds):
-    cluster = ProxiedCluster(tmp_path, EDDYLINE_NODE_TIMEOUT="2s")
+def test_reads_of_a_row_are_linearizable(tmp_path, network, seed, seconds):
+    cluster = network(tmp_path, EDDYLINE_NODE_TIMEOUT="2s")
     writes, reads = record_history(cluster, random_faults(cluster, seed), seconds)
     assert len({number for *_, number in reads}) > 3
     assert violations(writes, reads) == []

@@ -93,12 +93,20 @@ class Cluster:
         at_scope_exit(self.kill)
         self.start(*self.ports)
 
+    def host(self, name):
+        """Where a node listens."""
+        return "127.0.0.1"
+
+    def launcher(self, name):
+        """The command that runs its program."""
+        return []
+
     def url(self, name):
-        return f"postgres://root@127.0.0.1:{self.ports[name][1]}/dev"
+        return f"postgres://root@{self.host(name)}:{self.ports[name][1]}/dev"
 
     def address(self, name):
         """Where the other nodes reach it."""
-        return f"127.0.0.1:{self.ports[name][0]}"
+        return f"{self.host(name)}:{self.ports[name][0]}"
 
     def ids(self):
         """The ID of each node."""
@@ -119,7 +127,7 @@ class Cluster:
         settings = {
             "--roles": roles_of(name),
             "--meta": ",".join(metas),
-            "--listen": f"127.0.0.1:{self.ports[name][0]}",
+            "--listen": f"{self.host(name)}:{self.ports[name][0]}",
             "--advertise": self.address(name),
             "--memory-limit": "512MiB",
             "--store-url": self.variables.get(
@@ -136,7 +144,8 @@ class Cluster:
                 [*self.arguments(name), *flags],
                 self.variables | variables,
                 self.program,
-                self.ports[name][1],
+                f"{self.host(name)}:{self.ports[name][1]}",
+                self.launcher(name),
             )
         for name in names:
             address = addresses_when_ready(self.processes[name], "http")["http"]

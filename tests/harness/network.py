@@ -2,10 +2,11 @@
 
 import asyncio
 import contextlib
+import os
 import threading
 
 from harness.cluster import Cluster
-from harness.processes import at_scope_exit, free_port
+from harness.processes import at_scope_exit, free_port, run_program
 
 NODE_ID_FIELD = 4 << 3
 
@@ -35,7 +36,7 @@ class ProxiedCluster(Cluster):
         for name, port in self.proxies.items():
             listen = asyncio.start_server(
                 lambda *streams, name=name: self.serve(name, *streams),
-                "127.0.0.1",
+                self.proxy_host(name),
                 port,
             )
             self.listeners.append(self.call(listen))
@@ -57,8 +58,11 @@ class ProxiedCluster(Cluster):
         self.call(end_connections())
         self.loop.call_soon_threadsafe(self.loop.stop)
 
+    def proxy_host(self, name):
+        return "127.0.0.1"
+
     def address(self, name):
-        return f"127.0.0.1:{self.proxies[name]}"
+        return f"{self.proxy_host(name)}:{self.proxies[name]}"
 
     def cut(self, name, *others):
         """Stops what a node exchanges with some others, or with all."""
@@ -74,7 +78,7 @@ class ProxiedCluster(Cluster):
             hello += await reader.readexactly(int.from_bytes(hello))
             sender = sender_of(hello)
             back, forth = await asyncio.open_connection(
-                "127.0.0.1", self.ports[name][0]
+                self.host(name), self.ports[name][0]
             )
             await asyncio.gather(
                 self.forward(
@@ -96,3 +100,66 @@ class ProxiedCluster(Cluster):
                 writer.write(data)
                 await writer.drain()
                 data = b""
+
+
+class NamespaceCluster(ProxiedCluster):
+    """Each node has a network namespace, and a cut drops packets in the kernel. The
+    proxies only delay. Needs root.
+    """
+
+    def __init__(self, folder, nodes=Cluster.NODES, **variables):
+        self.bridge, self.numbers = f"el{os.getpid()}", {}
+        self.subnet, self.dropped = f"198.18.{os.getpid() % 256}", set()
+        ip(f"link add {self.bridge} up type bridge")
+        # The first address is that of the test's clients, which no cut affects.
+        ip(f"address add {self.subnet}.254/24 dev {self.bridge}")
+        at_scope_exit(lambda: ip(f"link delete {self.bridge}"))
+        for number, name in enumerate(nodes, 1):
+            self.numbers[name] = number
+            self.add_namespace(name)
+        super().__init__(folder, nodes, EDDYLINE_ALLOW_ANYBODY="true", **variables)
+
+    def add_namespace(self, name):
+        space = self.namespace(name)
+        ip(f"netns add {space}")
+        at_scope_exit(lambda: ip(f"netns delete {space}"))
+        ip(
+            f"link add {space} up master {self.bridge} type veth peer eth0 netns {space}"
+        )
+        ip(f"address add {self.proxy_host(name)}/24 dev {self.bridge}")
+        ip(f"-n {space} address add {self.host(name)}/24 dev eth0")
+        ip(f"-n {space} link set eth0 up")
+        ip(f"-n {space} link set lo up")
+
+    def namespace(self, name):
+        return f"{self.bridge}-{self.numbers[name]}"
+
+    def host(self, name):
+        return f"{self.subnet}.{self.numbers[name]}"
+
+    def proxy_host(self, name):
+        return f"{self.subnet}.{100 + self.numbers[name]}"
+
+    def launcher(self, name):
+        return ["ip", "netns", "exec", self.namespace(name)]
+
+    def cut(self, name, *others):
+        for other in others or set(self.ports) - {name}:
+            for sender, receiver in [(name, other), (other, name)]:
+                neighbour = f"{self.proxy_host(receiver)} dev eth0"
+                # No interface has this hardware address.
+                ip(
+                    f"-n {self.namespace(sender)} neighbour replace {neighbour} lladdr 02:00:00:00:00:01"
+                )
+                self.dropped.add(
+                    f"-n {self.namespace(sender)} neighbour delete {neighbour}"
+                )
+
+    def heal(self):
+        super().heal()
+        while self.dropped:
+            ip(self.dropped.pop())
+
+
+def ip(command):
+    run_program("ip", *command.split())

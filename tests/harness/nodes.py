@@ -7,15 +7,18 @@ import subprocess
 from harness.processes import spawn
 
 
-def launch(arguments, variables, program=None, pg_port=0, **options):
+def launch(
+    arguments, variables, program=None, pg_listen="127.0.0.1:0", launcher=(), **options
+):
     command = [
+        *launcher,
         program or os.environ["TESTED_PROGRAM"],
         "standalone",
         "--log",
         os.environ.get("TESTED_LOG", "error"),
         *arguments,
     ]
-    command += ["--pg-listen", f"127.0.0.1:{pg_port}", "--http-listen", "127.0.0.1:0"]
+    command += ["--pg-listen", pg_listen, "--http-listen", "127.0.0.1:0"]
     return spawn(
         command,
         stdout=subprocess.PIPE,

@@ -1,6 +1,6 @@
 //! Simulates a cluster on one thread: the real Raft, barriers, exchange, store and sessions over a
-//! simulated clock, network and object store. Nodes are killed and partitioned while [`clients`]
-//! check invariants. When the faults stop, every client must make progress. [`storage`] has smaller
+//! simulated clock, network and object store. Nodes are killed, partitioned, starved and given
+//! wrong clocks and old directories, while [`clients`] check invariants. When the faults stop, every client must make progress. [`storage`] has smaller
 //! clusters with more and longer storage faults.
 //!
 //! A seed gives the same faults, but not always the same interleaving: tokio seeds `select!` from a
@@ -9,6 +9,7 @@
 //! `EDDYLINE_TRACE=1` prints all events, `EDDYLINE_LOG=info` the nodes' logs.
 
 mod clients;
+mod coordination;
 mod entropy;
 mod history;
 mod io_faults;
@@ -26,6 +27,7 @@ use nodes::NODES;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use std::cell::Cell;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use turmoil::Sim;
@@ -65,39 +67,82 @@ fn step(
     }
 }
 
-/// Injects or heals a fault.
-fn hurt(sim: &mut Sim, random: &mut SmallRng, history: &SimulationHistory, faults: &IoFaults) {
-    let node = NODES[random.random_range(0..NODES.len())].0;
-    let other = NODES[random.random_range(0..NODES.len())].0;
-    match random.random_range(0..10) {
-        8 => {
-            history.note(node, "is frozen");
-            faults.process(node).signal(ProcessStatus::Frozen);
+/// Draws the faults of one world.
+struct FaultInjector<'w> {
+    random: SmallRng,
+    history: &'w SimulationHistory,
+    io: &'w IoFaults,
+    dir: &'w Path,
+    next_fault: Duration,
+    /// A node that gets little of the processor, and when it next stops or runs.
+    starved: Option<(&'static str, Duration)>,
+}
+
+impl FaultInjector<'_> {
+    fn step(&mut self, sim: &mut Sim) {
+        let now = sim.elapsed();
+        if now >= self.next_fault {
+            self.hurt(sim);
+            self.next_fault = now + Duration::from_millis(self.random.random_range(10..3000));
         }
-        9 => {
-            history.note(node, "has a clock step");
-            faults.process(node).step_clock(random.random_range(-1000..1000));
+        if let Some((node, _)) = self.starved.filter(|(_, due)| *due <= now) {
+            let process = self.io.process(node);
+            let (status, longest_ms) = match process.status() {
+                ProcessStatus::Frozen => (ProcessStatus::Running, 20),
+                _ => (ProcessStatus::Frozen, 600),
+            };
+            process.signal(status);
+            let slice = Duration::from_millis(self.random.random_range(2..longest_ms));
+            self.starved = Some((node, now + slice));
         }
-        0..3 if sim.is_host_running(node) => {
-            history.note(node, "is killed");
-            sim.crash(node);
+    }
+
+    /// Injects or heals a fault.
+    fn hurt(&mut self, sim: &mut Sim) {
+        let node = NODES[self.random.random_range(0..NODES.len())].0;
+        let other = NODES[self.random.random_range(0..NODES.len())].0;
+        let note = |what: &str| self.history.note(node, what);
+        match self.random.random_range(0..14) {
+            8 => {
+                note("is frozen");
+                self.io.process(node).signal(ProcessStatus::Frozen);
+            }
+            9 => {
+                note("has a clock step");
+                self.io.step_clock(node, self.random.random_range(-1000..1000));
+            }
+            10 => {
+                note("is starved");
+                self.starved = Some((node, sim.elapsed()));
+            }
+            11 if nodes::copy_directory(&self.dir.join(node)) => note("is copied"),
+            11..14 => {
+                let member = NODES[self.random.random_range(0..3)].0;
+                self.history.note(member, "is restarted");
+                sim.bounce(member);
+            }
+            0..3 if sim.is_host_running(node) => {
+                note("is killed");
+                sim.crash(node);
+            }
+            0..5 if !sim.is_host_running(node) => {
+                note("starts again");
+                sim.bounce(node);
+            }
+            3 => {
+                note("is cut off");
+                let others = NODES.iter().filter(|(name, _)| *name != node);
+                others.for_each(|(name, _)| sim.partition(node, *name));
+            }
+            4 if node != other => {
+                note(&format!("does not reach {other}"));
+                sim.partition_oneway(node, other);
+            }
+            _ => {
+                self.starved = None;
+                heal(sim, self.history, self.io);
+            }
         }
-        0..5 if !sim.is_host_running(node) => {
-            history.note(node, "starts again");
-            sim.bounce(node);
-        }
-        3 => {
-            history.note(node, "is cut off");
-            NODES
-                .iter()
-                .filter(|(name, _)| *name != node)
-                .for_each(|(name, _)| sim.partition(node, *name));
-        }
-        4 if node != other => {
-            history.note(node, &format!("does not reach {other}"));
-            sim.partition_oneway(node, other);
-        }
-        _ => heal(sim, history, faults),
     }
 }
 
@@ -109,6 +154,18 @@ fn heal(sim: &mut Sim, history: &SimulationHistory, faults: &IoFaults) {
     }
 }
 
+fn network(seed: u64) -> Sim<'static> {
+    turmoil::Builder::new()
+        .rng_seed(seed)
+        .enable_random_order()
+        .simulation_duration(Duration::from_secs(3600))
+        .tick_duration(Duration::from_millis(2))
+        .min_message_latency(Duration::ZERO)
+        .max_message_latency(Duration::from_millis(4))
+        .tcp_capacity(4096)
+        .build()
+}
+
 /// Runs one simulation and returns its history.
 fn world(seed: u64) -> Arc<SimulationHistory> {
     entropy::seed(seed);
@@ -117,22 +174,13 @@ fn world(seed: u64) -> Arc<SimulationHistory> {
     // Prefer tmpfs: power loss is not simulated.
     let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a folder");
     let objects = ObjectStorage::open("memory://bucket").expect("a store");
-    let mut builder = turmoil::Builder::new();
-    builder
-        .rng_seed(seed)
-        .enable_random_order()
-        .simulation_duration(Duration::from_secs(3600))
-        .tick_duration(Duration::from_millis(2));
-    builder
-        .min_message_latency(Duration::ZERO)
-        .max_message_latency(Duration::from_millis(4))
-        .tcp_capacity(4096);
-    let mut sim = builder.build();
+    let mut sim = network(seed);
     let io = IoFaults::new(seed, 10, Duration::from_secs(5));
     for (name, role) in NODES {
         let share = if random.random_range(0..2) == 0 { 0 } else { 5 };
         let objects = objects.clone().with_faults(random.random(), share);
         let (dir, history) = (dir.path().join(name), history.clone());
+        io.step_clock(name, [0, 0, -2, 2, -120, 120][random.random_range(0..6)]);
         let io = io.clone();
         sim.host(name, move || {
             nodes::run(name, role, dir.clone(), objects.clone(), history.clone(), io.clone())
@@ -144,12 +192,17 @@ fn world(seed: u64) -> Arc<SimulationHistory> {
     step(&mut sim, PROGRESS, &mut { all_are_done }, &behind);
     history.enter(SimulationPhase::Faults);
     io.enable(true);
-    let (end, mut next) = (sim.elapsed() + FAULTS, sim.elapsed());
+    let end = sim.elapsed() + FAULTS;
+    let mut injector = FaultInjector {
+        random,
+        history: &history,
+        io: &io,
+        dir: dir.path(),
+        next_fault: sim.elapsed(),
+        starved: None,
+    };
     let mut faults = |sim: &mut Sim| {
-        if sim.elapsed() >= next {
-            hurt(sim, &mut random, &history, &io);
-            next = sim.elapsed() + Duration::from_millis(random.random_range(10..3000));
-        }
+        injector.step(sim);
         sim.elapsed() >= end
     };
     step(&mut sim, FAULTS * 2, &mut faults, &String::new);

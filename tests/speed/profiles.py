@@ -6,11 +6,12 @@ import json
 import os
 import statistics
 import subprocess
+import time
 from functools import partial
 from pathlib import Path
 from unittest import mock
 
-from harness import Server, cpu_seconds, server_scope
+from harness import Cluster, Server, connect, cpu_seconds, server_scope
 from reads import analytics
 from speed.commits import pipeline
 from speed.driver import main, new_folder, print_header, print_row
@@ -131,5 +132,41 @@ def previous(pairs=7):
     print_row("Nexmark, geometric mean", f"{statistics.geometric_mean(ratios):.3f}", "")
 
 
+def cluster_client(binary, rival_reads):
+    """A connection to a new cluster, whose other frontend may be busy."""
+    nodes = Cluster(new_folder(), program=binary)
+    client = connect(nodes.urls[0])
+    client.execute("CREATE TABLE t0 (id int, v int)")
+    client.execute("CREATE TABLE big (id int PRIMARY KEY, v int)")
+    client.execute("INSERT INTO big SELECT n, n FROM generate_series(1, 1000) n")
+    return client, connect(nodes.urls[1]) if rival_reads else None
+
+
+def cluster_seconds(statement, count, clients):
+    client, rival = clients
+    seconds = 0
+    for number in range(count):
+        if rival and number % 20 == 0:
+            rival.execute("SELECT v FROM big WHERE id = 1")
+        start = time.monotonic()
+        client.execute(statement)
+        seconds += time.monotonic() - start
+    return seconds
+
+
+def cluster(pairs=21):
+    """The latency of one client on three meta nodes, a compute node and two frontends,
+    beside that of TESTED_PREVIOUS_PROGRAM.
+    """
+    binaries = os.environ["TESTED_PROGRAM"], os.environ["TESTED_PREVIOUS_PROGRAM"]
+    print_header("Workload", "Time, tested / previous", "Range")
+    for rival_reads, where in [(False, "one frontend"), (True, "two frontends")]:
+        with server_scope():
+            clients = [cluster_client(binary, rival_reads) for binary in binaries]
+            for name in ("SELECT by key", "one-row INSERT"):
+                measure = partial(cluster_seconds, *STATEMENTS[name])
+                print_ratios(f"{name}, {where} in use", measure, *clients, pairs)
+
+
 if __name__ == "__main__":
-    main(__doc__, compare, previous)
+    main(__doc__, compare, previous, cluster)

@@ -117,6 +117,16 @@ impl SessionControl {
     }
 }
 
+impl crate::Session {
+    /// `pg_advisory_xact_lock` without blocking a thread, which a simulation cannot do.
+    pub async fn lock_until_transaction_ends(&self, key: i64) -> Result<()> {
+        let mode =
+            AdvisoryLockMode { waits: true, ends_with_transaction: true, is_exclusive: true };
+        let name = self.control.lock_name(&[key.into()])?.unwrap_or_default();
+        self.control.lock(name, mode).await.map(drop)
+    }
+}
+
 pub(super) fn functions(control: &Arc<SessionControl>) -> Vec<ScalarUDF> {
     let mut all = Vec::new();
     for (suffix, is_exclusive) in [("", true), ("_shared", false)] {

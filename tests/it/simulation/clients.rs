@@ -12,13 +12,15 @@ use std::time::Duration;
 /// All accounts together.
 const MONEY: i64 = 8 * 100;
 /// After an error.
-const PAUSE: Duration = Duration::from_millis(50);
+pub const PAUSE: Duration = Duration::from_millis(50);
 /// Between two statements.
-const THINKING: Duration = Duration::from_millis(60);
+pub const THINKING: Duration = Duration::from_millis(60);
 /// The longest that a client waits for anything.
 const SET_TIMEOUT: &str = "SET statement_timeout = '20s'";
 
-const SCHEMA: [&str; 6] = [
+const SCHEMA: [&str; 8] = [
+    "CREATE TABLE IF NOT EXISTS numbered (id bigserial PRIMARY KEY, note text)",
+    "CREATE TABLE IF NOT EXISTS tickets (n int)",
     "CREATE TABLE IF NOT EXISTS log (client text, n int, part int)",
     "CREATE TABLE IF NOT EXISTS accounts (id int PRIMARY KEY, balance int)",
     "CREATE MATERIALIZED VIEW IF NOT EXISTS parts AS SELECT part, count(*) AS rows, sum(n) AS n \
@@ -42,9 +44,9 @@ const VIEWS: [(&str, &str); 3] = [
 ];
 
 pub struct SimulatedClient<'h> {
-    name: String,
-    session: Session,
-    history: &'h SimulationHistory,
+    pub name: String,
+    pub session: Session,
+    pub history: &'h SimulationHistory,
 }
 
 type Rows = Vec<Vec<String>>;
@@ -66,6 +68,15 @@ impl<'h> SimulatedClient<'h> {
         let mut client = SimulatedClient { name, session, history };
         client.query(SET_TIMEOUT).await?;
         Ok(client)
+    }
+
+    /// Takes a new session, if it gets one.
+    pub async fn reconnect(&mut self) {
+        let frontend = self.session.frontend.clone();
+        match Self::connect(self.name.clone(), &frontend, self.history).await {
+            Ok(client) => *self = client,
+            Err(error) => self.failed("connects", &error),
+        }
     }
 
     /// Statements as psql sends them; the rows of the last one.
@@ -98,11 +109,11 @@ impl<'h> SimulatedClient<'h> {
         Ok(rows)
     }
 
-    fn failed(&self, what: &str, error: &Error) {
+    pub fn failed(&self, what: &str, error: &Error) {
         self.history.note(&self.name, &format!("{what}: [{}] {error}", error.sqlstate().0));
     }
 
-    fn goes_on(&self) -> bool {
+    pub fn goes_on(&self) -> bool {
         self.history.phase() < SimulationPhase::Still
     }
 
@@ -289,7 +300,7 @@ pub async fn run(node: &'static str, frontend: &Frontend, history: &SimulationHi
         }
     }
     let mut clients = Vec::new();
-    for kind in ["writer", "writer2", "mover", "reader", "definer"] {
+    for kind in ["writer", "writer2", "mover", "reader", "definer", "finder", "drawer", "locker"] {
         let client = connect(kind).await;
         history.joined(&client.name);
         clients.push((kind, client));
@@ -299,6 +310,9 @@ pub async fn run(node: &'static str, frontend: &Frontend, history: &SimulationHi
             "mover" => client.transfer().await,
             "reader" => client.read().await,
             "definer" => client.define().await,
+            "finder" => client.find_foreign_rows().await,
+            "drawer" => client.draw_numbers(node == "frontend1").await,
+            "locker" => client.take_tickets().await,
             _ => client.write().await,
         }
         // In the last phase that is all there is to do.

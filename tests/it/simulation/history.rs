@@ -2,6 +2,7 @@
 
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+use tokio::sync::oneshot;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SimulatedWriteOutcome {
@@ -36,6 +37,11 @@ struct State {
     /// Clients without progress in this phase.
     behind: BTreeSet<String>,
     clients: BTreeSet<String>,
+    /// Where the sequence was last restarted.
+    lowest_number: i64,
+    numbers: BTreeSet<i64>,
+    /// Each gets the next row that is acknowledged.
+    watchers: Vec<oneshot::Sender<(String, u64)>>,
 }
 
 /// Shared by the clients and the fault injector.
@@ -86,7 +92,31 @@ impl SimulationHistory {
 
     /// Records the outcome of a write. It is unknown from just before the row is sent.
     pub fn row(&self, client: &str, n: u64, fate: SimulatedWriteOutcome) {
-        self.0.lock().rows.insert((client.to_owned(), n), fate);
+        let mut state = self.0.lock();
+        state.rows.insert((client.to_owned(), n), fate);
+        if fate == SimulatedWriteOutcome::Written {
+            state.watchers.drain(..).for_each(|watcher| drop(watcher.send((client.to_owned(), n))));
+        }
+    }
+
+    /// Waits until a row is acknowledged.
+    pub async fn next_written(&self) -> (String, u64) {
+        let (watcher, written) = oneshot::channel();
+        self.0.lock().watchers.push(watcher);
+        written.await.expect("the history outlives its clients")
+    }
+
+    pub fn lowest_number(&self) -> i64 {
+        self.0.lock().lowest_number
+    }
+
+    pub fn raise_lowest_number(&self, number: i64) {
+        self.0.lock().lowest_number = number;
+    }
+
+    /// Records a number of the sequence.
+    pub fn is_new_number(&self, number: i64) -> bool {
+        self.0.lock().numbers.insert(number)
     }
 
     /// All rows that were sent, in order.

@@ -32,6 +32,8 @@ pub struct IoFaults {
     processes: Mutex<BTreeMap<&'static str, Arc<SimulatedProcess>>>,
     /// Until when the object store refuses all requests of a node.
     outages: Mutex<BTreeMap<&'static str, Instant>>,
+    /// How far ahead the clock of a node is when it starts, in seconds.
+    skews: Mutex<BTreeMap<&'static str, i64>>,
     pub counts: Mutex<FaultCounts>,
 }
 
@@ -49,6 +51,7 @@ impl IoFaults {
             is_enabled,
             processes,
             outages,
+            skews: Mutex::default(),
             counts,
         })
     }
@@ -70,6 +73,12 @@ impl IoFaults {
         self.processes.lock().values().for_each(|process| process.signal(ProcessStatus::Running));
     }
 
+    /// Steps a node's clock, also for its later processes.
+    pub fn step_clock(&self, node: &'static str, seconds: i64) {
+        *self.skews.lock().entry(node).or_default() += seconds;
+        self.processes.lock().get(node).into_iter().for_each(|process| process.step_clock(seconds));
+    }
+
     pub fn store_outage(&self, node: &'static str, duration: Duration) {
         self.outages.lock().insert(node, clock::now() + duration);
     }
@@ -85,6 +94,7 @@ impl IoFaults {
         let process = SimulatedProcess::new(move |point| {
             faults.upgrade().map(|faults| faults.at(node, point)).unwrap_or_default()
         });
+        process.step_clock(self.skews.lock().get(node).copied().unwrap_or(0));
         self.processes.lock().insert(node, process.clone());
         let mut main = spawn::task("main", process.clone().run(main));
         let exit = loop {

@@ -87,6 +87,14 @@ pub async fn run(
         tls: None,
     };
     let config = Config { cluster: Some(cluster), ..config(&dir) };
+    if old_copy(&dir).exists() {
+        let config = Config { data_dir: old_copy(&dir), ..config.clone() };
+        let objects = objects.clone();
+        let start = async move { start(&config, objects).await.map(drop) };
+        let start = start.map(|started| started.expect_err("an old copy was accepted").to_string());
+        history
+            .note(name, &format!("as a copy: {}", faults.run_process(name, start.boxed()).await));
+    }
     loop {
         let exit = faults
             .run_process(
@@ -98,6 +106,36 @@ pub async fn run(
     }
 }
 
+/// A node that is restarted first tries this copy of its directory, if there is one.
+fn old_copy(dir: &Path) -> PathBuf {
+    dir.with_extension("copy")
+}
+
+/// Copies the directory of a running member. Returns false if the file system keeps no times of
+/// creation, without which a copy of the last seconds is not recognised.
+pub fn copy_directory(dir: &Path) -> bool {
+    let copy = old_copy(dir);
+    let in_use = dir.join("meta/in-use").metadata().and_then(|file| file.created());
+    if in_use.is_err() || copy.exists() {
+        return false;
+    }
+    std::fs::create_dir_all(copy.join("meta")).expect("a folder");
+    for file in ["node.toml", "meta/raft.redb", "meta/raft.wal", "meta/in-use"] {
+        std::fs::copy(dir.join(file), copy.join(file)).expect("a copy");
+    }
+    true
+}
+
+async fn start(config: &Config, objects: ObjectStorage) -> anyhow::Result<Core> {
+    let infrastructure = Infrastructure {
+        objects,
+        transport: RpcTransport::over(Arc::new(SimulatedTcp)),
+        garbage_interval: Duration::from_secs(2),
+        reader_grace: Duration::from_secs(8),
+    };
+    Core::start(config, infrastructure).await
+}
+
 /// One process; returns why it exits.
 async fn serve(
     name: &'static str,
@@ -106,14 +144,7 @@ async fn serve(
     objects: ObjectStorage,
     history: Arc<SimulationHistory>,
 ) -> String {
-    let (garbage_interval, reader_grace) = (Duration::from_secs(2), Duration::from_secs(8));
-    let infrastructure = Infrastructure {
-        objects,
-        transport: RpcTransport::over(Arc::new(SimulatedTcp)),
-        garbage_interval,
-        reader_grace,
-    };
-    let core = match Core::start(&config, infrastructure).await {
+    let core = match start(&config, objects).await {
         Ok(core) => core,
         Err(error) => return format!("{error:#}"),
     };

@@ -2,8 +2,8 @@
 //! compute and compactor nodes and a third compactor.
 //!
 //! Garbage collection runs every second with no grace period, so only the fence protects files.
-//! Besides [`IoFaults`], processes are killed and frozen, clocks step, and a frozen server is
-//! replaced from its backup. No committed version may name a missing file, no acknowledged row may
+//! Besides [`IoFaults`], processes are killed and frozen, clocks step, a file is damaged, and a
+//! frozen server is replaced from its backup. No committed version may name a missing file, no acknowledged row may
 //! be lost, and in the end all garbage must be deleted. Idle time is skipped, so delays of minutes
 //! are cheap.
 
@@ -246,7 +246,7 @@ impl World {
         self.faults.count(kind, 1);
         match kind {
             "kill" => process.signal(ProcessStatus::Killed),
-            "clock step" => process.step_clock(random.random_range(-3600..3600)),
+            "clock step" => self.faults.step_clock(node, random.random_range(-3600..3600)),
             "store outage" => self.faults.store_outage(node, duration),
             _ => {
                 process.signal(ProcessStatus::Frozen);
@@ -302,6 +302,33 @@ impl World {
         Ok(())
     }
 
+    /// Damages a file of `t`. Another table must still be written and compacted, and nothing is
+    /// lost once the file is put back.
+    async fn check_damage(&self, random: &mut SmallRng) {
+        let run = async |sql: &str| self.eventually(async || self.query(sql).await.map(drop)).await;
+        run("VACUUM FULL").await;
+        let files = self.core().map(|core| core.version().levels.concat()).unwrap_or_default();
+        let Some(file) = files.iter().max_by_key(|file| file.size_bytes) else { return };
+        let Ok(whole) = self.objects.get(&file.object).await else { return };
+        let mut damaged = whole.to_vec();
+        damaged[random.random_range(0..whole.len())] ^= 0xff;
+        self.objects.put(&file.object, damaged.into()).await.expect("a write");
+        self.note("world", &format!("{} is damaged", file.object));
+        self.faults.count("damage", 1);
+        run("CREATE TABLE IF NOT EXISTS other (n int PRIMARY KEY, padding text)").await;
+        for n in 0..12 {
+            run(&format!("INSERT INTO other VALUES ({n}, repeat('x', 300000))")).await;
+        }
+        let vacuum = async || {
+            let done = clock::timeout(SECOND * 100, self.query("VACUUM FULL")).await;
+            done.expect("compaction goes on around a damaged file").map(drop)
+        };
+        self.eventually(vacuum).await;
+        self.objects.put(&file.object, whole).await.expect("a write");
+        run("VERIFY STORE; RECOVER").await;
+        self.eventually(async || self.check_rows().await).await;
+    }
+
     /// The last automatic backup catches up with the files of the committed version.
     async fn check_automatic_backup(&self) -> Result<()> {
         let newest =
@@ -318,6 +345,9 @@ impl World {
     }
 
     async fn check_no_garbage(&self) -> Result<()> {
+        for backup in backup::list(&self.objects).await?.iter().filter(|b| !b.is_automatic) {
+            self.query(&format!("ALTER SYSTEM DROP BACKUP '{}'", backup.name)).await?;
+        }
         for backup in self.names("backups/").await {
             self.objects.delete(&backup).await?;
         }
@@ -334,6 +364,26 @@ impl World {
         self.faults
             .count("committed files collected", self.committed.lock().difference(&stored).count());
         Ok(())
+    }
+
+    async fn check_end(&self, seed: u64, random: &mut SmallRng, has_successor: bool) {
+        self.eventually(async || self.check_rows().await).await;
+        if seed % 4 < 2 {
+            self.check_damage(random).await;
+        }
+        let backup = self.ledger.lock().lock().backup.clone();
+        if let Some((name, _)) = backup {
+            backup::read(&self.objects, &name)
+                .await
+                .expect("an acknowledged backup with all its files");
+        }
+        self.eventually(async || self.check_automatic_backup().await).await;
+        // A predecessor goes on writing until it notices the takeover, with numbers that the fence
+        // reaches only later.
+        if !has_successor {
+            self.eventually(async || self.check_no_garbage().await).await;
+        }
+        self.observe(SECOND * 3).await;
     }
 }
 
@@ -386,20 +436,7 @@ async fn play(seed: u64) -> FaultCounts {
     world.is_writing.store(false, Ordering::Relaxed);
     world.note("world", "no more faults");
 
-    world.eventually(async || world.check_rows().await).await;
-    let backup = world.ledger.lock().lock().backup.clone();
-    if let Some((name, _)) = backup {
-        backup::read(&world.objects, &name)
-            .await
-            .expect("an acknowledged backup with all its files");
-    }
-    world.eventually(async || world.check_automatic_backup().await).await;
-    // A predecessor goes on writing until it notices the takeover, with numbers that the fence
-    // reaches only later.
-    if !nodes.contains(&"successor") {
-        world.eventually(async || world.check_no_garbage().await).await;
-    }
-    world.observe(SECOND * 3).await;
+    world.check_end(seed, &mut random, nodes.contains(&"successor")).await;
     world.faults.counts.lock().clone()
 }
 
@@ -426,6 +463,7 @@ fn no_committed_file_and_no_acknowledged_row_is_lost() {
     println!("seeds {seeds:?}: {all:#?}");
     for kind in [
         "takeover",
+        "damage",
         "log.fsync failed",
         "file.rename failed",
         "store.reply failed",

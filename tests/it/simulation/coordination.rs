@@ -1,0 +1,87 @@
+//! Workloads in which the clients of different frontends rely on each other: reads of each other's
+//! rows, a sequence that is restarted, and an advisory lock.
+
+use super::clients::{PAUSE, SimulatedClient, THINKING};
+use eddyline_env::clock;
+use eddyline_types::{Error, Result};
+use std::time::Duration;
+
+/// Each restart of the sequence skips more numbers than are ever drawn.
+const NUMBERS_PER_RESTART: i64 = 1000;
+
+impl SimulatedClient<'_> {
+    /// Looks for a row as soon as any writer has had it acknowledged.
+    pub async fn find_foreign_rows(&mut self) {
+        while self.goes_on() {
+            let Some((client, n)) = clock::timeout(THINKING, self.history.next_written()).await
+            else {
+                continue;
+            };
+            let query = format!("SELECT n FROM log WHERE client = '{client}' AND n = {n}");
+            match self.query(&query).await {
+                Ok(rows) => {
+                    assert_eq!(rows.len(), 1, "{} misses row {n} of {client}", self.name);
+                    self.history.done(&self.name);
+                }
+                Err(error) => self.failed("reads a foreign row", &error),
+            }
+            clock::sleep(THINKING * 3).await;
+        }
+    }
+
+    /// Draws numbers, which must be new and above the last restart that was acknowledged.
+    pub async fn draw_numbers(&mut self, restarts: bool) {
+        let mut round = 0;
+        while self.goes_on() {
+            clock::sleep(THINKING * 4).await;
+            round += 1;
+            if restarts && round % 5 == 0 {
+                let first = super::elapsed().as_millis() as i64 * NUMBERS_PER_RESTART;
+                let restart = format!("ALTER SEQUENCE numbered_id_seq RESTART WITH {first}");
+                match self.query(&restart).await {
+                    Ok(_) => self.history.raise_lowest_number(first),
+                    Err(error) => self.failed("restarts the sequence", &error),
+                }
+            }
+            let lowest = self.history.lowest_number();
+            match self.query("INSERT INTO numbered (note) VALUES ('') RETURNING id").await {
+                Ok(rows) => {
+                    let number: i64 = rows[0][0].parse().expect("a number");
+                    assert!(number >= lowest, "{} drew {number}, below {lowest}", self.name);
+                    assert!(self.history.is_new_number(number), "{number} was drawn twice");
+                    self.history.done(&self.name);
+                }
+                Err(error) => self.failed("draws a number", &error),
+            }
+        }
+    }
+
+    /// Adds the next ticket, protected by nothing but an advisory lock.
+    pub async fn take_tickets(&mut self) {
+        while self.goes_on() {
+            clock::sleep(THINKING * 4).await;
+            match self.take_ticket().await {
+                Ok(()) => self.history.done(&self.name),
+                Err(error) => {
+                    self.failed("takes a ticket", &error);
+                    // A session that has lost its lock is ended.
+                    self.reconnect().await;
+                    clock::sleep(PAUSE).await;
+                }
+            }
+        }
+    }
+
+    async fn take_ticket(&mut self) -> Result<()> {
+        self.query("BEGIN").await?;
+        let lock = self.session.lock_until_transaction_ends(1);
+        let late = || Err(Error::unavailable("the advisory lock was not granted"));
+        clock::timeout(Duration::from_secs(20), lock).await.unwrap_or_else(late)?;
+        let counts = self.query("SELECT count(*), count(DISTINCT n) FROM tickets").await?;
+        assert_eq!(counts[0][0], counts[0][1], "two clients have held the advisory lock");
+        clock::sleep(THINKING * 2).await;
+        self.query(&format!("INSERT INTO tickets VALUES ({}); COMMIT", counts[0][0]))
+            .await
+            .map(drop)
+    }
+}
