@@ -419,6 +419,26 @@ mod tests {
         assert!(locks.none(2).try_lock(TABLE, LockTarget::Exclusive(&definition)));
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_write_that_only_waits_for_its_commit_closes_no_cycle() {
+        let locks = RowLocks::default();
+        let (x, y) = (keys(&[b"x"]), keys(&[b"y"]));
+        let (mut written, mut other) = (locks.none(1), locks.none(2));
+        assert!(written.try_lock(TABLE, LockTarget::Rows(Some(&x))));
+        assert!(other.try_lock(TABLE, LockTarget::Rows(Some(&y))));
+        written.mark_submitted();
+        let mut next = locks.none(1);
+        let (first, second, ()) = tokio::join!(
+            async move { other.lock(TABLE, LockTarget::Rows(Some(&x))).await },
+            next.lock(TABLE, LockTarget::Rows(Some(&y))),
+            async move {
+                clock::sleep(Duration::from_secs(5)).await;
+                drop(written);
+            }
+        );
+        assert!(first.unwrap() && second.unwrap());
+    }
+
     #[tokio::test]
     async fn a_deadlock_fails_the_last_waiter() {
         let locks = RowLocks::default();

@@ -18,7 +18,8 @@ pub const THINKING: Duration = Duration::from_millis(60);
 /// The longest that a client waits for anything.
 const SET_TIMEOUT: &str = "SET statement_timeout = '20s'";
 
-const SCHEMA: [&str; 8] = [
+const SCHEMA: [&str; 9] = [
+    "CREATE TABLE IF NOT EXISTS loads (client text)",
     "CREATE TABLE IF NOT EXISTS numbered (id bigserial PRIMARY KEY, note text)",
     "CREATE TABLE IF NOT EXISTS tickets (n int)",
     "CREATE TABLE IF NOT EXISTS log (client text, n int, part int)",
@@ -300,7 +301,9 @@ pub async fn run(node: &'static str, frontend: &Frontend, history: &SimulationHi
         }
     }
     let mut clients = Vec::new();
-    for kind in ["writer", "writer2", "mover", "reader", "definer", "finder", "drawer", "locker"] {
+    for kind in
+        ["writer", "writer2", "mover", "reader", "definer", "finder", "drawer", "locker", "loader"]
+    {
         let client = connect(kind).await;
         history.joined(&client.name);
         clients.push((kind, client));
@@ -312,6 +315,7 @@ pub async fn run(node: &'static str, frontend: &Frontend, history: &SimulationHi
             "definer" => client.define().await,
             "finder" => client.find_foreign_rows().await,
             "drawer" => client.draw_numbers(node == "frontend1").await,
+            "loader" => client.load_rows().await,
             "locker" => client.take_tickets().await,
             _ => client.write().await,
         }

@@ -1,5 +1,5 @@
 //! Workloads in which the clients of different frontends rely on each other: reads of each other's
-//! rows, a sequence that is restarted, and an advisory lock.
+//! rows, row IDs, a sequence that is restarted, and an advisory lock.
 
 use super::clients::{PAUSE, SimulatedClient, THINKING};
 use eddyline_env::clock;
@@ -8,6 +8,7 @@ use std::time::Duration;
 
 /// Each restart of the sequence skips more numbers than are ever drawn.
 const NUMBERS_PER_RESTART: i64 = 1000;
+const LOAD_ROWS: u64 = 2000;
 
 impl SimulatedClient<'_> {
     /// Looks for a row as soon as any writer has had it acknowledged.
@@ -52,6 +53,29 @@ impl SimulatedClient<'_> {
                     self.history.done(&self.name);
                 }
                 Err(error) => self.failed("draws a number", &error),
+            }
+        }
+    }
+
+    /// Loads a table without a key, faster than epochs advance while the clock is behind.
+    pub async fn load_rows(&mut self) {
+        let mut loaded = 0;
+        while self.goes_on() {
+            clock::sleep(THINKING * 4).await;
+            let load = format!(
+                "INSERT INTO loads SELECT '{}' FROM generate_series(1, {LOAD_ROWS})",
+                self.name
+            );
+            let count = format!("SELECT count(*) FROM loads WHERE client = '{}'", self.name);
+            match self.query(&load).await {
+                Ok(_) => loaded += LOAD_ROWS,
+                Err(error) => self.failed("loads rows", &error),
+            }
+            if let Ok(rows) = self.query(&count).await {
+                let found: u64 = rows[0][0].parse().expect("a number");
+                assert!(found >= loaded, "{} finds {found} of {loaded} rows", self.name);
+                loaded = found;
+                self.history.done(&self.name);
             }
         }
     }

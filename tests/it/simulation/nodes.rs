@@ -52,6 +52,7 @@ pub fn config(dir: &Path) -> Config {
         backup_interval: Duration::ZERO,
         backup_retention: Duration::ZERO,
         backup_url: None,
+        restore_url: None,
         max_clock_skew: Duration::ZERO,
         is_disk_cache_automatic: false,
         read_only: false,

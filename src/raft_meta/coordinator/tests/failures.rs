@@ -369,3 +369,26 @@ fn the_fence_spares_a_checkpoint_in_flight_and_rejects_one_that_was_rolled_back(
     rig.failed(a, t);
     assert_eq!(accepted(&mut rig), 0);
 }
+
+#[test]
+fn a_rollback_names_a_lost_node_only_if_there_is_one() {
+    let outage = Error::unavailable("the object store does not answer");
+    let message = |reason: &Error| waiters::rolled_back(Some(reason)).message().to_owned();
+    assert!(message(&outage).ends_with("because of an outage"));
+    let lost = outage.with_cause(eddyline_types::ErrorCause::NodeLost);
+    assert!(message(&lost).ends_with("because a node was lost"));
+}
+
+#[test]
+fn a_rollback_is_reported_only_when_the_shards_of_a_lost_node_are_void() {
+    let mut rig = CoordinatorFixture::new();
+    rig.step(CoordinatorEvent::Offer { node: NODE, offer: Default::default() });
+    let (table, domain, attempt) = rig.table("t");
+    rig.settle(domain, attempt);
+    rig.wait(1, JobId(table), Epoch::MAX);
+    let lost = CoordinatorEvent::NodeDown { node: NODE, error: Error::unavailable("silent") };
+    assert_eq!(rig.step(lost), ["propose void 1 jobs"]);
+    assert_eq!(rig.step(MetaRequest::Flush.with_ticket(2)), [""; 0]);
+    assert_eq!(rig.applied(), ["refuse 1 40001", "reply 2 Done"]);
+    assert!(rig.state.void_shards.get(&JobId(table)) > Some(&full(attempt)));
+}
