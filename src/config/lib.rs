@@ -205,6 +205,10 @@ pub struct Flags {
     #[arg(long, value_name = "BACKUP")]
     #[serde(skip_serializing_if = "Option::is_none")]
     restore: Option<String>,
+    /// With --restore into an empty store: the --backup-url that has the backup
+    #[arg(long, value_name = "URL")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    restore_url: Option<String>,
     /// Found a new cluster from this meta node's log, after the majority was lost for good
     #[arg(long)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -277,6 +281,8 @@ pub struct Config {
     pub backup_retention: Duration,
     /// The object store that gets a copy of the backups.
     pub backup_url: Option<String>,
+    /// Such a copy, from which `restore` fills an empty store.
+    pub restore_url: Option<String>,
     /// How wrong the clock may be at the start; zero: it is not checked.
     pub max_clock_skew: Duration,
     /// How long superseded rows of tables and views are kept; zero: they are not.
@@ -567,7 +573,9 @@ impl Flags {
             {
                 format!("\"{HIDDEN}\"")
             }
-            ("store_url" | "backup_url", Some(url)) => format!("{:?}", without_secrets(url)),
+            ("store_url" | "backup_url" | "restore_url", Some(url)) => {
+                format!("{:?}", without_secrets(url))
+            }
             _ => value.to_string(),
         };
         Ok(values

@@ -56,6 +56,7 @@ pub(super) struct RawSettings {
     secret_key: String,
     allow_anybody: bool,
     restore: String,
+    restore_url: String,
     force_new_cluster: bool,
     read_only: bool,
     paused: bool,
@@ -164,6 +165,7 @@ pub(super) fn defaults() -> RawSettings {
         secret_key: String::new(),
         allow_anybody: false,
         restore: String::new(),
+        restore_url: String::new(),
         force_new_cluster: false,
         read_only: false,
         paused: false,
@@ -231,6 +233,7 @@ impl RawSettings {
             backup_interval,
             backup_retention,
             backup_url: (!self.backup_url.is_empty()).then(|| self.backup_url.clone()),
+            restore_url: (!self.restore_url.is_empty()).then(|| self.restore_url.clone()),
             max_clock_skew: duration("max_clock_skew", &self.max_clock_skew)?,
             time_travel_retention: duration("time_travel_retention", &self.time_travel_retention)?,
             error_retention: duration("error_retention", &self.error_retention)?,
@@ -274,6 +277,10 @@ impl RawSettings {
             "read_only needs restore, and a standalone server; that can also open the backup of a cluster"
         } else if self.force_new_cluster && (restores || !is_meta) {
             "force_new_cluster is for a node with the meta role, and without restore"
+        } else if !self.restore_url.is_empty() && (!restores || self.read_only) {
+            "restore_url needs restore; to open a copy read-only, give it as store_url"
+        } else if !self.restore_url.is_empty() && self.restore_url == self.backup_url {
+            "a database that is restored into another store needs a backup_url of its own"
         } else if !self.backup_url.is_empty() && self.backup_url == self.store_url {
             "backup_url must be another object store than store_url"
         } else {

@@ -1,13 +1,16 @@
 //! Recovery from a damaged file and from a wrong clock: REPAIR, and ALTER SYSTEM RESET CLOCK.
 
-use crate::steps::replace;
+use crate::steps::{self, replace};
 use eddyline_protocol::catalog::RelationKind;
+use eddyline_protocol::control::DmlChanges;
 use eddyline_protocol::fault::{RebuildReason, RelationFault};
+use eddyline_protocol::plan::OperatorKind;
 use eddyline_protocol::store_change::StoreChange;
 use eddyline_protocol::{Catalog, Relation, StoreVersion};
 use eddyline_raft_meta::MetaRequest;
 use eddyline_serving::CancelToken;
 use eddyline_session::{Notice, Session};
+use eddyline_sql::statement::{DdlStatement, DdlStep, ValidationRule};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 
 /// Rebuilds a derived relation. A table keeps the rows that can be read, and what reads it is
@@ -33,19 +36,48 @@ pub(crate) async fn repair(
     if !matches!(kind, RelationKind::Table | RelationKind::Source) {
         return rebuild(session, vec![relation.id], cancel).await;
     }
-    salvage(session, &catalog, relation, cancel).await?;
+    let has_lost_rows = salvage(session, &catalog, relation, cancel).await?;
     let catalog = session.catalog();
     let mut dependents = catalog.with_dependents([relation.id]);
     dependents.retain(|id| matches!(catalog.faults.get(id), Some(RelationFault::NeedsRebuild(_))));
-    rebuild(session, dependents, cancel).await
+    rebuild(session, dependents, cancel).await?;
+    if has_lost_rows { check_constraints(session, relation, cancel).await } else { Ok(()) }
 }
 
+/// Warns of each constraint that the rows which are left do not satisfy.
+async fn check_constraints(
+    session: &mut Session,
+    table: &Relation,
+    cancel: &CancelToken,
+) -> Result<()> {
+    let catalog = session.catalog();
+    let unique = catalog.unique_indexes(table.id);
+    let unique = unique.map(|(index, _)| (table.id, &index.name, ValidationRule::Unique(index.id)));
+    let own = table.rules.foreign_keys.iter().filter(|key| key.parent != table.id);
+    let foreign = catalog.referencing(table.id).map(|(child, key)| (child.id, key));
+    let foreign = foreign.chain(own.map(|key| (table.id, key)));
+    let foreign =
+        foreign.map(|(of, key)| (of, &key.name, ValidationRule::Constraint(key.name.clone())));
+    for (table, name, rule) in Vec::from_iter(unique.chain(foreign)) {
+        let statement = DdlStatement::new("REPAIR", vec![DdlStep::Validate { table, rule }]);
+        if let Err(error) = Box::pin(steps::run(session, &statement, &[], cancel)).await {
+            cancel.check()?;
+            let cause = error.detail().unwrap_or(error.message());
+            let message =
+                format!("constraint \"{name}\" does not hold until you correct its rows: {cause}");
+            session.notices.push(Notice::warning("01000", message));
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether there was damage.
 async fn salvage(
     session: &mut Session,
     catalog: &Catalog,
     relation: &Relation,
     cancel: &CancelToken,
-) -> Result<()> {
+) -> Result<bool> {
     let store = session.frontend.serving().store().clone();
     let job = catalog.jobs.get(&relation.id.into());
     let tables = Vec::from_iter(job.iter().flat_map(|job| &job.graph.tables).map(|table| table.id));
@@ -57,7 +89,7 @@ async fn salvage(
         session.notices.push(Notice::notice(format!(
             "{what} has no known damage; VERIFY STORE reads all files"
         )));
-        return Ok(());
+        return Ok(false);
     };
     if !session.variables.is_on("allow_state_loss") {
         let message = format!("{what} would lose the changes in the damaged part of {file}");
@@ -75,9 +107,15 @@ async fn salvage(
     }
     // Its job may have failed on the damage.
     cancel.race(coordinator.request(MetaRequest::Recover)).await?;
+    // Feeds can start again from its next commit on. A write waits until the job is back.
+    if relation.kind() == RelationKind::Table {
+        let empty = vec![(relation.id, DmlChanges::default())];
+        cancel.race(session.frontend.dml().write(empty)).await.ok();
+        cancel.race(coordinator.flush()).await?;
+    }
     let message = format!("{what} has lost the changes in the damaged part of {file}");
     session.notices.push(Notice::warning("01000", message));
-    Ok(())
+    Ok(true)
 }
 
 async fn rebuild(
@@ -85,10 +123,26 @@ async fn rebuild(
     relations: Vec<ObjectId>,
     cancel: &CancelToken,
 ) -> Result<()> {
-    if !relations.is_empty() {
-        let all = session.catalog().with_dependents(relations);
-        let rebuilt = replace::rebuild(session, all, cancel).await?;
-        session.notices.extend(rebuilt.notices);
+    if relations.is_empty() {
+        return Ok(());
+    }
+    let catalog = session.catalog();
+    let all = catalog.with_dependents(relations);
+    let sinks = all.iter().filter_map(|id| catalog.relations.get(id));
+    let sinks = Vec::from_iter(sinks.filter(|relation| relation.kind() == RelationKind::Sink));
+    if let Some(sink) = sinks.first().filter(|_| !session.variables.is_on("allow_state_loss")) {
+        let message = format!("sink \"{}\" would forget what it has delivered", sink.name);
+        return Err(Error::user(SqlState::DEPENDENT_OBJECTS, message)
+            .with_hint("Empty its target, and SET allow_state_loss = on."));
+    }
+    let rebuilt = replace::rebuild(session, all, cancel).await?;
+    session.notices.extend(rebuilt.notices);
+    for sink in sinks {
+        let message = format!(
+            "the target of sink \"{0}\" keeps the rows that its query no longer has; to remove them, empty it and run REPAIR SINK {0}",
+            sink.name
+        );
+        session.notices.push(Notice::warning("01000", message));
     }
     Ok(())
 }
@@ -103,12 +157,15 @@ pub(crate) async fn reset_clock(session: &mut Session, cancel: &CancelToken) -> 
     cancel.race(coordinator.flush()).await?;
     let catalog = session.catalog();
     let has_event_time = |relation: &&std::sync::Arc<Relation>| {
-        relation.has_job() && relation.time != Default::default()
+        let Some(job) = catalog.jobs.get(&relation.id.into()) else { return false };
+        let mut operators = job.graph.fragments.iter().flat_map(|fragment| &fragment.chain);
+        relation.time != Default::default()
+            || operators.any(|node| matches!(node.kind, OperatorKind::History(_)))
     };
     let timed = catalog.relations.values().filter(has_event_time);
     for relation in timed.filter(|_| coordinator.catalog().era_start() != era_start) {
         let message = format!(
-            "{} \"{}\" may have expired rows or advanced its watermark by the wrong time; only a restore undoes that",
+            "{} \"{}\" may have expired rows, advanced its watermark or dated versions by the wrong time; only a restore undoes that",
             relation.kind().name(),
             relation.name
         );

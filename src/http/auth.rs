@@ -37,8 +37,15 @@ pub(crate) async fn guard(
     Ok(next.call(request).await?.map_into_boxed_body())
 }
 
+/// These must answer during an election too.
+const MONITORING: [&str; 4] = ["/metrics", "/readyz", "/v1/health", "/healthz"];
+
 async fn authenticate(app: &HttpState, request: &ServiceRequest) -> Result<String, HttpError> {
-    app.frontend.try_synchronize().await;
+    if MONITORING.contains(&request.match_info().as_str()) {
+        app.frontend.try_synchronize().await;
+    } else {
+        app.frontend.synchronize_catalog().await;
+    }
     database::select(app, request)?;
     let (path, database) = (request.match_info().as_str(), database::name(request.request()));
     let exists = app.frontend.catalog().has_database(&database);

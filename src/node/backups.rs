@@ -1,15 +1,17 @@
 //! Continuous backups, taken by the node with the compactor lease.
 
 use super::compactor::LeaseHolder;
+use crate::config::Config;
 use eddyline_actors::CompactorLease;
 use eddyline_env::clock;
+use eddyline_objects::ObjectStorage;
 use eddyline_protocol::Catalog;
 use eddyline_raft_meta::MetaHandle;
 use eddyline_raft_meta::epochs;
 use eddyline_store::Store;
 use eddyline_store::backup::BackupCopy;
 use eddyline_store::backup::BackupSchedule;
-use eddyline_types::Result;
+use eddyline_types::{Result, SqlState};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,10 +20,30 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Between searches for the late backups of earlier lease holders.
 const LISTING_INTERVAL: Duration = Duration::from_secs(30);
 
+/// The longest time between two looks for backups to copy.
+const COPY_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a start waits for `backup_url`. If that is unavailable, each copy checks it.
+const COPY_CHECK: Duration = Duration::from_secs(3);
 /// A backup that takes longer casts doubt on this node's access to the store.
 const SLOW_BACKUP: Duration = Duration::from_secs(2);
 /// How long the last backup waits for a checkpoint.
 const LAST_FLUSH: Duration = Duration::from_secs(3);
+
+/// Opens `backup_url`, unless another database uses it.
+pub(super) async fn open_copy(
+    config: &Config,
+    store: &Store,
+    meta: &MetaHandle,
+) -> Result<Option<BackupCopy>> {
+    let Some(url) = &config.backup_url else { return Ok(None) };
+    let identity = meta.state().copy_identity(&config.store_name());
+    let to = ObjectStorage::open(url)?;
+    let copy = BackupCopy::new(store.objects(), to, identity, config.backup_retention);
+    match clock::timeout(COPY_CHECK, copy.is_claimed()).await {
+        Some(Err(error)) if error.sqlstate() == SqlState::OBJECT_IN_USE => Err(error),
+        _ => Ok(Some(copy)),
+    }
+}
 
 #[derive(Clone)]
 pub(super) struct ContinuousBackup {
@@ -114,14 +136,14 @@ impl ContinuousBackup {
                     }
                 }
             }
-            let interval = if self.interval.is_zero() { LISTING_INTERVAL } else { self.interval };
-            clock::sleep(interval.min(LISTING_INTERVAL)).await;
+            let interval = if self.interval.is_zero() { COPY_INTERVAL } else { self.interval };
+            clock::sleep(interval.min(COPY_INTERVAL)).await;
         }
     }
 
     async fn update_copy(&self) -> Result<()> {
         let Some(copy) = &self.copy else { return Ok(()) };
-        copy.lock().await.update(self.meta.state().origin(), &*self.lease).await
+        copy.lock().await.update(&*self.lease).await
     }
 
     /// Takes a last backup at shutdown, with the commits that are not durable yet.

@@ -4,7 +4,7 @@
 //! compaction, sessions. It has no listeners, and reaches the object store and other nodes through
 //! what it is given, so a simulation runs many on one thread.
 
-use super::backups::ContinuousBackup;
+use super::backups::{ContinuousBackup, open_copy};
 use super::compactor::LeaseHolder;
 use super::connector_options::{AppliedOptions, OptionsWaiter};
 use super::connectors::{FrontendGuard, alter_sink, open_endpoint, open_sink, open_source};
@@ -101,6 +101,7 @@ pub struct Core {
 
 /// State shared by the startup steps.
 struct CoreBuilder<'a> {
+    backup_copy: Option<Arc<tokio::sync::Mutex<BackupCopy>>>,
     config: &'a Config,
     base: NodeContext,
     store: Store,
@@ -123,7 +124,12 @@ impl<'a> CoreBuilder<'a> {
         let stores = StorePool::new(base.node, store.clone(), base.meta.clone(), nodes);
         let applied_options =
             peers.map(|peers| peers.services.applied_options.clone()).unwrap_or_default();
+        let mut backup_copy = None;
+        if base.roles.contains(&NodeRole::Compactor) {
+            backup_copy = open_copy(config, &store, &base.meta).await.map_err(plain)?;
+        }
         Ok(CoreBuilder {
+            backup_copy: backup_copy.map(|copy| Arc::new(copy.into())),
             shared_segments: SharedSegments::default(),
             applied_options,
             config,
@@ -287,24 +293,15 @@ impl<'a> CoreBuilder<'a> {
         &self,
         worker: &StreamWorker,
         garbage_interval: Duration,
-    ) -> Result<(CancellationToken, ContinuousBackup)> {
+    ) -> (CancellationToken, ContinuousBackup) {
         let NodeContext { node, meta, ownership, .. } = &self.base;
         let lease =
             Arc::new(LeaseHolder::new(meta.clone(), *node, ownership.clone(), self.stores.clone()));
         self.background("compactor-lease", Box::pin(lease.clone().keep()));
         let interval = self.config.backup_interval;
         let retention = self.config.backup_retention;
-        let copy = self
-            .config
-            .backup_url
-            .as_deref()
-            .map(ObjectStorage::open)
-            .transpose()
-            .map_err(plain)?;
-        let copy =
-            copy.map(|to| Arc::new(BackupCopy::new(self.store.objects(), to, retention).into()));
         let backups = ContinuousBackup {
-            copy,
+            copy: self.backup_copy.clone(),
             store: self.store.clone(),
             meta: meta.clone(),
             lease: lease.clone(),
@@ -328,7 +325,7 @@ impl<'a> CoreBuilder<'a> {
         let retention = Some(self.config.time_travel_retention).filter(|r| !r.is_zero());
         let settings =
             CompactionConfig { retention, garbage_interval, ..CompactionConfig::default() };
-        Ok((worker.start_compaction(settings, lease), backups))
+        (worker.start_compaction(settings, lease), backups)
     }
 
     fn start_sessions(
@@ -476,8 +473,7 @@ impl Core {
         };
         let compactor = worker.as_ref().filter(|_| compacts);
         let compaction = compactor
-            .map(|worker| assembly.start_compaction(worker, infrastructure.garbage_interval))
-            .transpose()?;
+            .map(|worker| assembly.start_compaction(worker, infrastructure.garbage_interval));
         let (frontend, system) = assembly.start_sessions(worker.as_ref())?;
         assembly.background(
             "lend-frontend",

@@ -91,6 +91,13 @@ pub(super) async fn check_store(
     let hint = "Start with the --store-url that this data directory was used with.";
     let is_marked = has_mark(objects, state.cluster).await?;
     if !is_marked && !marks(objects).await?.is_empty() {
+        if *logged == name {
+            let message = format!(
+                "the object store {name} belongs to another database than the data directory {}: it was restored or founded anew",
+                config.data_dir.display()
+            );
+            return Err(refused(message).with_hint("Start with an empty data directory."));
+        }
         let hint = format!("{hint} After a restore, use an empty data directory.");
         return Err(wrong("belongs to another database").with_hint(hint));
     }

@@ -18,7 +18,7 @@ use eddyline_raft_meta::MetaHandle;
 use eddyline_raft_meta::state::MetaState;
 use eddyline_raft_meta::store_record::StoreRecord;
 use eddyline_store::{Store, StoreConfig, backup};
-use eddyline_types::{Error, ObjectId, Result, SqlState};
+use eddyline_types::{Error, ErrorKind, ObjectId, Result, SqlState};
 use std::sync::Arc;
 
 /// Well above the number of starts that the previous owner may be about to record.
@@ -27,6 +27,28 @@ const SKIPPED_STARTS: u64 = 1000;
 /// The state in a backup whose files all exist, with the version ID to continue from, and the
 /// backup's time.
 pub(super) async fn read_backup(objects: &ObjectStorage, target: &str) -> Result<(MetaState, u64)> {
+    let found = read_one(objects, target).await?;
+    if target != backup::LATEST {
+        return Ok(found);
+    }
+    // A named backup may have its date from a clock that was reset later.
+    let listed = with_retries(|| backup::list(objects)).await?;
+    let automatic = listed.iter().rfind(|backup| backup.is_automatic);
+    let Some(automatic) = automatic.filter(|backup| backup.created_ms < found.1) else {
+        return Ok(found);
+    };
+    let is_later = |later: &MetaState, earlier: &MetaState| {
+        later.reserved.era() > earlier.reserved.era()
+            && later.catalog.forks.len() >= earlier.catalog.forks.len()
+    };
+    match read_one(objects, &automatic.name).await {
+        Ok(other) if is_later(&other.0, &found.0) => Ok(other),
+        Err(error) if error.kind() == ErrorKind::Unavailable => Err(error),
+        _ => Ok(found),
+    }
+}
+
+async fn read_one(objects: &ObjectStorage, target: &str) -> Result<(MetaState, u64)> {
     let (found, first_version) = with_retries(|| backup::read(objects, target)).await?;
     let mut state =
         MetaState::decode(&found.state).map_err(|error| codec::unreadable("the backup", error))?;
@@ -45,7 +67,7 @@ pub(super) async fn check_backup(
     config.secret_key.as_ref().map_or(Ok(()), |key| vault_for(&state.catalog, key).map(drop))
 }
 
-/// Before a restore into a store that has no database, copies the backups of `backup_url` into it.
+/// Before a restore into a store that has no database, copies the backups of `restore_url` into it.
 pub(super) async fn import(config: &Config, url: &str, objects: &ObjectStorage) -> Result<()> {
     let is_first = config.cluster.as_ref().is_none_or(|c| c.meta.first() == Some(&c.advertise));
     let Some(target) = config.restore.as_ref().filter(|_| is_first && !config.read_only) else {
@@ -54,7 +76,7 @@ pub(super) async fn import(config: &Config, url: &str, objects: &ObjectStorage) 
     if !marks(objects).await?.is_empty() {
         return Ok(());
     }
-    tracing::info!("copying the backups from backup_url");
+    tracing::info!("copying the backups from restore_url");
     backup::import(&ObjectStorage::open_to_read(url)?, objects, target).await
 }
 
@@ -120,7 +142,9 @@ pub(super) async fn restore(
         .filter(|backup| !backup.is_automatic)
         .map(|backup| backup.name)
         .collect();
-    state.store = StoreRecord { name: config.store_name(), backups, origin: state.origin() };
+    // The database that the copy is of may still be running.
+    let origin = if config.restore_url.is_some() { 0 } else { state.origin() };
+    state.store = StoreRecord { name: config.store_name(), backups, origin };
     meta.restore(&state, owner, key).await?;
     tracing::info!("restored the commits up to {}", utc(backup_ms));
     Ok(())

@@ -45,7 +45,7 @@ pub(super) struct ClusterConnections {
 
 impl NodeContext {
     pub(super) async fn open(config: &Config, infrastructure: &Infrastructure) -> Result<Self> {
-        if let Some(url) = &config.backup_url {
+        if let Some(url) = &config.restore_url {
             restore::import(config, url, &infrastructure.objects).await.map_err(plain)?;
         }
         let restoring = survivor::prepare(config, infrastructure).await?;

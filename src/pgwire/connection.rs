@@ -107,6 +107,7 @@ async fn run<E: SessionFactory>(
         wire.replies.negotiate_version(&unknown);
     }
     let options = options(peer, parameters);
+    engine.synchronize_catalog().await;
     if let Some(exchange) = engine.challenge(&options.user).map_err(Disconnect::Fatal)? {
         let _turn = clock::timeout(STARTUP_TIMEOUT, engine.login_permit(peer.ip()))
             .await

@@ -20,6 +20,10 @@ use std::sync::Arc;
 /// Opens sessions: [`Frontend`], or a fake.
 pub trait SessionFactory: Clone + Send + Sync + 'static {
     type Client: WireSession;
+    /// Precedes a login.
+    fn synchronize_catalog(&self) -> impl Future<Output = ()> + Send {
+        std::future::ready(())
+    }
     /// Starts a SCRAM exchange; `None`: no authentication is required.
     fn challenge(&self, user: &str) -> Result<Option<ScramExchange>> {
         let _ = user;
@@ -170,6 +174,10 @@ impl SessionFactory for Frontend {
 
     fn tls(&self) -> Option<Arc<ServerTls>> {
         Frontend::tls(self)
+    }
+
+    async fn synchronize_catalog(&self) {
+        Frontend::synchronize_catalog(self).await
     }
 
     fn challenge(&self, user: &str) -> Result<Option<ScramExchange>> {

@@ -283,7 +283,15 @@ impl StoreVersion {
                 |file: &Arc<SstInfo>| file.object == *object && file.part(*table).is_some();
             self.committed.contains_key(table) && self.files().any(has_part)
         });
-        self.salvaging.retain(|table| damaged.iter().any(|(of, _)| of == table));
+        let is_salvaged = |table: &TableId| !damaged.iter().any(|(of, _)| of == table);
+        for table in self.salvaging.extract_if(.., is_salvaged) {
+            // Its changes no longer lead to its rows, so feeds and time travel begin anew.
+            if let Some((first, last)) =
+                self.history.get_mut(&table).zip(self.committed.get(&table))
+            {
+                *first = Epoch(last.0 + 1);
+            }
+        }
         self.damaged = damaged;
     }
 

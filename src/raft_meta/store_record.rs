@@ -26,6 +26,13 @@ impl MetaState {
         if self.store.origin == 0 { self.cluster } else { self.store.origin }
     }
 
+    /// Identifies the database in one store: a restore into another store must not write into the
+    /// copy of its backups. `name` counts until the log has one.
+    pub fn copy_identity(&self, name: &str) -> String {
+        let name = if self.store.name.is_empty() { name } else { &self.store.name };
+        format!("{:016x}-{:08x}", self.origin(), crc32fast::hash(name.as_bytes()))
+    }
+
     pub(crate) fn change_store(&mut self, change: &StoreChange) -> ChangeOutcome {
         match change {
             StoreChange::Name(name) => self.store.name.clone_from(name),

@@ -106,6 +106,10 @@ impl MetaClient for RaftMetaClient {
         self.meta.try_synchronize().await
     }
 
+    async fn synchronize_if_reachable(&self) -> bool {
+        self.meta.synchronize_if_reachable().await
+    }
+
     fn is_published(&self) -> bool {
         self.meta.is_published()
     }

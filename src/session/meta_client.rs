@@ -46,6 +46,11 @@ pub trait MetaClient: Send + Sync + 'static {
         true
     }
 
+    /// As `synchronize`, but gives up at once if the leader has long been missing.
+    async fn synchronize_if_reachable(&self) -> bool {
+        true
+    }
+
     /// Whether every node will show all that this one has shown.
     fn is_published(&self) -> bool {
         true

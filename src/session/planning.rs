@@ -4,6 +4,7 @@ use crate::budget;
 use crate::deadline::StatementDeadline;
 use crate::panic_guard::contained;
 use crate::prepared::BindEnvironment;
+use crate::read_consistency::Access;
 use crate::session::Session;
 use crate::statement::{PreparedStatement, SessionStatement};
 use arrow::datatypes::DataType;
@@ -104,6 +105,11 @@ impl Session {
         }) && self.frontend.coordinator().catch_up().await
         {
             prepared = self.bind(statement, hints);
+        }
+        if prepared.is_err() && !self.frontend.coordinator().is_current() {
+            // An error is no more reliable than the catalog.
+            let synchronized = self.synchronize(Access::Read, cancel).await;
+            prepared = synchronized.and_then(|()| self.bind(statement, hints));
         }
         while let Some(files) = self.files.take_missed() {
             prepared = cancel

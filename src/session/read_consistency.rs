@@ -2,9 +2,10 @@
 //! ends when all other nodes will show what it has seen or written.
 
 use crate::{Frontend, Notice, Session};
+use eddyline_protocol::Catalog;
 use eddyline_serving::CancelToken;
 use eddyline_sql::statement::BoundStatement;
-use eddyline_types::Result;
+use eddyline_types::{Error, Result, SqlState};
 
 /// What a statement needs of the cluster's state.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -48,9 +49,44 @@ impl Frontend {
     pub async fn try_synchronize(&self) -> bool {
         self.coordinator().is_current() || self.coordinator().try_synchronize().await
     }
+
+    /// Precedes a login, or a request that reads the catalog without a statement. A node that is
+    /// cut off goes on with what it has.
+    pub async fn synchronize_catalog(&self) {
+        if !self.coordinator().is_current() {
+            self.coordinator().synchronize_if_reachable().await;
+        }
+    }
 }
 
 impl Session {
+    /// Ends a session whose login an old catalog has accepted, if its role has changed since.
+    fn check_login(&self) -> Result<()> {
+        let Some(then) = &self.unconfirmed_login else { return Ok(()) };
+        let user = &self.entry.options().user;
+        let credentials = |catalog: &Catalog| {
+            let role = catalog.roles.get(user);
+            role.map(|role| (role.verifier.clone(), role.cannot_login, role.valid_until_ms))
+        };
+        let now = self.frontend.catalog();
+        let is_same = credentials(then) == credentials(&now)
+            && then.requires_authentication() == now.requires_authentication();
+        if is_same {
+            return Ok(());
+        }
+        let message = "terminating connection because its login was accepted by an outdated node";
+        let error = Error::user(SqlState("28000"), message);
+        self.entry.terminate_with(error.clone());
+        Err(error)
+    }
+
+    /// The same for the last time, because the node is current.
+    fn confirm_login(&mut self) -> Result<()> {
+        self.check_login()?;
+        self.unconfirmed_login = None;
+        Ok(())
+    }
+
     fn allows_stale(&self, access: Access) -> bool {
         access != Access::Write && self.variables.get("read_consistency") == Some("stale")
     }
@@ -65,17 +101,24 @@ impl Session {
     /// Precedes a statement.
     pub(crate) async fn synchronize(&mut self, access: Access, cancel: &CancelToken) -> Result<()> {
         let coordinator = self.frontend.coordinator();
-        if access == Access::Nothing || coordinator.is_current() || self.allows_stale(access) {
+        if access == Access::Nothing {
             return Ok(());
         }
-        if access != Access::Catalog {
-            return cancel.race(coordinator.synchronize()).await;
+        if coordinator.is_current() {
+            return self.confirm_login();
         }
-        if !coordinator.try_synchronize().await {
+        if self.allows_stale(access) {
+            // It must not go on to read what is newer than its login.
+            return self.check_login();
+        }
+        if access != Access::Catalog {
+            cancel.race(coordinator.synchronize()).await?;
+        } else if !coordinator.try_synchronize().await {
             let message = "this node cannot confirm that its catalog is up to date";
             self.notices.push(Notice::warning("01000", message));
+            return Ok(());
         }
-        Ok(())
+        self.confirm_login()
     }
 
     /// Follows a statement, also one that has failed: an error can show a row too.

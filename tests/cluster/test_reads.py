@@ -69,6 +69,30 @@ def test_a_frontend_that_is_cut_off_says_so(tmp_path):
     assert texts(far, "SELECT v FROM t") == [("2",)]
 
 
+def test_an_old_password_opens_no_session_on_a_frontend_that_lags(tmp_path):
+    cluster = ProxiedCluster(tmp_path, SMALL, EDDYLINE_NODE_TIMEOUT="2s")
+    near = connect(cluster.url("frontend-0"))
+    near.execute("ALTER USER root PASSWORD 'admin'")
+    near.execute(f"{TABLE}; CREATE USER ann PASSWORD 'first'; GRANT SELECT ON t TO ann")
+
+    def login(password):
+        return connect(cluster.url("frontend-1").replace("root", f"ann:{password}"))
+
+    cluster.delays["server-0", "frontend-1"] = 0.3
+    near.execute("ALTER USER ann PASSWORD 'second'")
+    with pytest.raises(psycopg.OperationalError, match="password authentication"):
+        login("first")
+    cluster.cut("frontend-1")
+    near.execute("ALTER USER ann PASSWORD 'third'")
+    outdated = login("second")
+    cluster.heal()
+    assert (
+        until(lambda: state(outdated, "TABLE t"), lambda code: code != "57P03")
+        == "28000"
+    )
+    assert texts(login("third"), "TABLE t") == []
+
+
 def test_a_member_that_restarts_is_ready_only_when_it_has_caught_up(tmp_path):
     cluster = Cluster(tmp_path, ["server-0", "server-1", "server-2"])
     client = connect(cluster.url("server-0"))

@@ -95,6 +95,31 @@ def test_a_jump_that_was_accepted_can_be_undone(tmp_path):
     assert server.rows("SELECT count(*) FROM recent") == [("10",)]
 
 
+def test_a_reset_leaves_nothing_in_the_future_without_a_word(tmp_path):
+    clock = Clock(tmp_path / "clock", DAY)
+    store = {"EDDYLINE_STORE_URL": str(tmp_path / "store")}
+    settings = store | {"EDDYLINE_MAX_CLOCK_SKEW": "0s"}
+    server = Server(tmp_path / "data", **settings, **clock.variables)
+    create(server)
+    server.run(
+        "CREATE TABLE copy (id int PRIMARY KEY, at timestamptz)",
+        f"CREATE SINK feeds INTO copy AS {RECENT}",
+        "CREATE MATERIALIZED VIEW versions AS SELECT * FROM history(events)",
+        "ALTER SYSTEM BACKUP 'ahead'",
+    )
+    server.kill()
+    server.start(**settings)
+    warnings = server.notices("ALTER SYSTEM RESET CLOCK")
+    assert 'view "versions" may have' in warnings
+    assert 'sink "feeds" still needs REPAIR' in warnings
+    server.expect(HEALTH.replace("recent", "feeds"), [("failed", "needs_rebuild")])
+    server.run("DELETE FROM events WHERE id > 3")
+    server.process.terminate()
+    server.process.wait()
+    restored = Server(tmp_path / "new", EDDYLINE_RESTORE="latest", **store)
+    assert restored.rows("SELECT count(*) FROM events") == [("3",)]
+
+
 def test_a_clock_that_is_behind_the_log_stops_the_start(tmp_path):
     server = Server(tmp_path / "data")
     create(server)

@@ -74,6 +74,8 @@ def test_compaction_goes_on_and_the_file_can_be_put_back(loaded):
 
 @pytest.mark.parametrize("at", [0.5, 1])
 def test_repair_keeps_what_is_left_of_a_table(loaded, at):
+    # Each compute node has written a file of its own.
+    loaded.run("VACUUM FULL")
     loaded.run("CREATE MATERIALIZED VIEW total AS SELECT count(*) AS n FROM t")
     loaded.run("INSERT INTO t VALUES (-1, 0, 'newer')")
     damage(loaded, at)
@@ -105,3 +107,34 @@ def test_repair_rebuilds_a_view(loaded):
     assert loaded.rows("TABLE total") == [(str(ROWS),)]
     loaded.expect("SELECT DISTINCT status FROM eddy_catalog.health", [("healthy",)])
     loaded.expect("VERIFY STORE", [])
+
+
+def test_repair_tells_everyone_who_has_the_lost_rows(loaded):
+    loaded.run(
+        "CREATE TABLE child (k bigint CONSTRAINT parent REFERENCES t)",
+        "INSERT INTO child SELECT k FROM t",
+        "ALTER TABLE t ADD CONSTRAINT whole UNIQUE (k)",
+        "CREATE TABLE copy (k bigint PRIMARY KEY)",
+        "CREATE SINK feeds INTO copy AS SELECT k FROM t",
+        "CREATE SUBSCRIPTION changes FROM t WITH (retention = '1 day')",
+        "DECLARE reader SUBSCRIPTION CURSOR FOR changes SINCE last",
+        "INSERT INTO t VALUES (-1, 0, 'newer')",
+        "FETCH 10 FROM reader",
+        "FETCH 10 FROM reader",
+        "CLOSE reader",
+        "VACUUM FULL",
+    )
+    damage(loaded, 0.1)
+    loaded.run("VERIFY STORE", "SET allow_state_loss = on")
+    warnings = loaded.notices("REPAIR TABLE t")
+    assert 'constraint "parent" does not hold' in warnings
+    assert 'constraint "whole"' not in warnings
+    assert 'the target of sink "feeds" keeps' in warnings
+    resume = (
+        "DECLARE reader SUBSCRIPTION CURSOR FOR changes SINCE last; FETCH 1 FROM reader"
+    )
+    assert loaded.refusal(resume)[0] == "72000"
+    loaded.run(
+        "DECLARE fresh SUBSCRIPTION CURSOR FOR changes", "DELETE FROM t WHERE k = -1"
+    )
+    assert len(loaded.rows("FETCH 1 FROM fresh WITH (timeout = '20s')")) == 1

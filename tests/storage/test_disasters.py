@@ -9,6 +9,7 @@ import time
 import pytest
 
 from harness import (
+    IS_CLUSTER,
     ROOT,
     Bucket,
     Cluster,
@@ -126,22 +127,22 @@ def test_a_second_bucket_survives_the_loss_of_the_first(tmp_path):
             tmp_path / target,
             EDDYLINE_STORE_URL=Bucket().url,
             EDDYLINE_RESTORE=target,
-            **settings,
+            EDDYLINE_RESTORE_URL=second.url,
         )
         assert restored.rows(SUM) == [(total,)]
         assert restored.rows("VERIFY STORE") == []
         restored.kill()
+        own = ["--data-dir", restored.folder, "--backup-url", second.url]
+        variables = {"EDDYLINE_STORE_URL": restored.variables["EDDYLINE_STORE_URL"]}
+        if not IS_CLUSTER:
+            assert "backup_url belongs to another database" in refusal(own, **variables)
 
 
 def test_the_store_of_another_database_takes_no_copies(tmp_path):
     other = Server(tmp_path / "other")
     backups = tmp_path / "other/store/backups"
-    server = Server(
-        tmp_path / "own",
-        EDDYLINE_BACKUP_URL=str(backups.parent),
-        EDDYLINE_BACKUP_INTERVAL="200ms",
-    )
-    until(server.metrics, lambda text: "\neddyline_backup_failures_total 0" not in text)
+    own = ["--data-dir", tmp_path / "own", "--backup-url", backups.parent]
+    assert "backup_url belongs to another database" in refusal(own)
     assert not backups.exists()
     assert other.rows("VERIFY STORE") == []
 

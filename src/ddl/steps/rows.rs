@@ -192,6 +192,9 @@ impl DdlRun<'_> {
 
     /// Checks all rows of a table.
     pub(super) async fn validate(&mut self, table: ObjectId, rule: &ValidationRule) -> Result<()> {
+        if let ValidationRule::Unique(index) = rule {
+            return self.validate_unique(&self.relation(*index)?).await;
+        }
         self.validate_rows(table, rule).await?;
         let table = self.relation(table)?;
         // No lock stops a connector. It enforces NOT NULL only now, so that a statement which fails
@@ -232,7 +235,7 @@ impl DdlRun<'_> {
                 {
                     return Err(contains_nulls(&table, &table.columns[*column].name));
                 }
-                (ValidationRule::NotNull(_), _) => {}
+                (ValidationRule::NotNull(_) | ValidationRule::Unique(_), _) => {}
                 (ValidationRule::Constraint(_), Some(reference)) => {
                     let values = reference.referenced_by(&rows)?.distinct(|_, _| true)?;
                     reference.refuse_missing(&reference.orphans(&point, &values).await?)?;

@@ -38,10 +38,17 @@ impl MetaHandle {
 
     /// The same with a short wait, and none if the leader has been missing for longer.
     pub async fn try_synchronize(&self) -> bool {
-        match &self.inner.read_lease {
-            Some(lease) => lease.acquire(SHORT_WAIT, Duration::ZERO).await,
-            None => true,
-        }
+        self.synchronize_within(SHORT_WAIT).await
+    }
+
+    /// As `synchronize`, but without any wait once the leader has been missing for that long.
+    pub async fn synchronize_if_reachable(&self) -> bool {
+        self.synchronize_within(2 * self.node_timeout()).await
+    }
+
+    async fn synchronize_within(&self, limit: Duration) -> bool {
+        let Some(lease) = &self.inner.read_lease else { return true };
+        lease.acquire(limit, Duration::ZERO).await
     }
 
     /// Whether every node will show all that this one has shown.

@@ -83,6 +83,8 @@ pub struct Session {
     pub(crate) pending_copy: Option<(SessionStatement, Arc<Catalog>)>,
     /// The frontiers already read, to detect a rollback past them.
     pub(crate) seen: BTreeMap<JobId, Frontier>,
+    /// The catalog that accepted its login, while that is not known to have been current.
+    pub(crate) unconfirmed_login: Option<Arc<eddyline_protocol::Catalog>>,
     /// What the open transaction, or the running statement, has relied on.
     pub(crate) conditions: Arc<CommitConditions>,
     /// Latency histograms by statement kind, cached because a lookup by labels costs as much as a
@@ -151,6 +153,7 @@ impl Session {
             account: frontend.budget().account(&entry.options().user),
             numbers: Session::new_sequences(&frontend, &view, &conditions),
             conditions,
+            unconfirmed_login: (!frontend.coordinator().is_current()).then(|| frontend.catalog()),
             view,
             temporary: crate::temporary::schema_name(frontend.node()),
             frontend,

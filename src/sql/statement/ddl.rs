@@ -106,6 +106,8 @@ pub enum ValidationRule {
     NotNull(usize),
     /// A CHECK or a foreign key, by name.
     Constraint(String),
+    /// A unique index.
+    Unique(ObjectId),
 }
 
 /// A relation that is built anew and swapped in.

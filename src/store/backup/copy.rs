@@ -44,7 +44,7 @@ async fn copy_backup(
 /// Copies the backup that a restore asks for, and all named ones, out of a second store.
 pub async fn import(from: &ObjectStorage, to: &ObjectStorage, target: &str) -> Result<()> {
     let wanted = candidates(from, target).await?.pop().ok_or_else(|| {
-        Error::user(SqlState::UNDEFINED_OBJECT, format!("backup_url has no backup for {target}"))
+        Error::user(SqlState::UNDEFINED_OBJECT, format!("restore_url has no backup for {target}"))
     })?;
     let mut present = names(to, SST_FOLDER).await?;
     for backup in list(from).await? {
@@ -59,6 +59,8 @@ pub async fn import(from: &ObjectStorage, to: &ObjectStorage, target: &str) -> R
 pub struct BackupCopy {
     from: ObjectStorage,
     to: ObjectStorage,
+    /// Names the database whose copy it is.
+    identity: String,
     retention: Duration,
     /// The source's backups at the last update that was complete.
     copied: Option<Vec<BackupInfo>>,
@@ -67,20 +69,27 @@ pub struct BackupCopy {
 }
 
 impl BackupCopy {
-    pub fn new(from: &ObjectStorage, to: ObjectStorage, retention: Duration) -> Self {
+    pub fn new(
+        from: &ObjectStorage,
+        to: ObjectStorage,
+        identity: String,
+        retention: Duration,
+    ) -> Self {
         let from = from.clone().without_disk_cache();
-        BackupCopy { from, to, retention, copied: None, files: BTreeMap::new() }
+        BackupCopy { from, to, identity, retention, copied: None, files: BTreeMap::new() }
     }
 
     /// Copies the newest automatic backup and all named ones, and deletes what has expired.
-    /// `origin` identifies the database.
-    pub async fn update(&mut self, origin: u64, authority: &dyn DeletionAuthority) -> Result<()> {
+    pub async fn update(&mut self, authority: &dyn DeletionAuthority) -> Result<()> {
         let backups = list(&self.from).await?;
         if self.copied.as_ref() == Some(&backups) {
             return Ok(());
         }
-        self.claim(origin).await?;
         authority.verify_ownership().await?;
+        if !self.is_claimed().await? {
+            let marker = format!("{ORIGIN_FOLDER}{}", self.identity);
+            self.to.put(&marker, self.identity.clone().into()).await?;
+        }
         let mut present = names(&self.to, SST_FOLDER).await?;
         let needed = self.load_files().await?;
         let newest = backups.iter().rfind(|backup| backup.is_automatic);
@@ -101,20 +110,18 @@ impl BackupCopy {
     }
 
     /// Refuses a store that a database uses, or that has the copy of another.
-    async fn claim(&self, origin: u64) -> Result<()> {
-        let own = format!("{ORIGIN_FOLDER}{origin:016x}");
+    pub async fn is_claimed(&self) -> Result<bool> {
+        let own = format!("{ORIGIN_FOLDER}{}", self.identity);
         let origins = names(&self.to, ORIGIN_FOLDER).await?;
         if origins.iter().any(|other| *other != own)
             || !names(&self.to, OWNER_FOLDER).await?.is_empty()
         {
             let message = "the object store of backup_url belongs to another database";
-            return Err(Error::user(SqlState::OBJECT_IN_USE, message));
+            return Err(Error::user(SqlState::OBJECT_IN_USE, message).with_hint(
+                "Give an empty prefix, also after a restore into another store. --restore-url reads a copy.",
+            ));
         }
-        if origins.is_empty() {
-            self.to.put(&own, format!("{origin:016x}").into()).await
-        } else {
-            Ok(())
-        }
+        Ok(!origins.is_empty())
     }
 
     /// The files that the copy's backups need.
