@@ -88,10 +88,12 @@ async fn three_members_replicate_and_survive_the_loss_of_their_leader() {
     for id in 1..=3 {
         members.insert(id, start(dir.path(), id, &voters).await);
     }
-    let leader = write(&members, 1).await;
+    write(&members, 1).await;
     for member in members.values() {
         caught_up(member, 1).await;
     }
+    // Each founder votes for itself, which can depose the first leader until all have caught up.
+    let leader = write(&members, 1).await;
     let term = members[&leader].node.stats().term;
     let lost = members.remove(&leader).unwrap();
     lost.node.shutdown().await;
