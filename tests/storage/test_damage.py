@@ -74,8 +74,8 @@ def test_compaction_goes_on_and_the_file_can_be_put_back(loaded):
 
 @pytest.mark.parametrize("at", [0.5, 1])
 def test_repair_keeps_what_is_left_of_a_table(loaded, at):
-    # Each compute node has written a file of its own.
-    loaded.run("VACUUM FULL")
+    # One file then has all of its rows, and those of no other table.
+    loaded.run("DROP TABLE other", "VACUUM FULL")
     loaded.run("CREATE MATERIALIZED VIEW total AS SELECT count(*) AS n FROM t")
     loaded.run("INSERT INTO t VALUES (-1, 0, 'newer')")
     damage(loaded, at)
