@@ -6,7 +6,7 @@ use crate::shard_registry::{RegistryEntries, ShardRegistry};
 use eddyline_env::clock;
 use eddyline_protocol::Catalog;
 use eddyline_protocol::control::BuildJob;
-use eddyline_protocol::control::{DmlChanges, ExecutorEvent, WriteReceipt};
+use eddyline_protocol::control::{DmlChanges, ExecutorEvent, WriteReceipt, table_not_running};
 use eddyline_types::{Chunk, Epoch, Error, ErrorKind, JobId, ObjectId, Result, SqlState, TableId};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -255,9 +255,6 @@ impl ShardRegistry {
                 }
             }
         };
-        clock::timeout(self.config().dml_wait, find).await.flatten().ok_or_else(|| {
-            Error::unavailable(format!("table {relation} is recovering and cannot accept writes"))
-                .with_hint("Its job is starting or failing: see eddy_catalog.jobs.")
-        })
+        clock::timeout(self.config().dml_wait, find).await.flatten().ok_or_else(table_not_running)
     }
 }

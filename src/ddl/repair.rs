@@ -1,7 +1,7 @@
 //! Recovery from a damaged file and from a wrong clock: REPAIR, and ALTER SYSTEM RESET CLOCK.
 
 use crate::steps::{self, replace};
-use eddyline_protocol::catalog::RelationKind;
+use eddyline_protocol::catalog::{CatalogChange, RelationKind};
 use eddyline_protocol::control::DmlChanges;
 use eddyline_protocol::fault::{RebuildReason, RelationFault};
 use eddyline_protocol::plan::OperatorKind;
@@ -44,7 +44,8 @@ pub(crate) async fn repair(
     if has_lost_rows { check_constraints(session, relation, cancel).await } else { Ok(()) }
 }
 
-/// Warns of each constraint that the rows which are left do not satisfy.
+/// Warns of each constraint that the rows which are left do not satisfy. A foreign key also
+/// becomes NOT VALID.
 async fn check_constraints(
     session: &mut Session,
     table: &Relation,
@@ -65,10 +66,28 @@ async fn check_constraints(
             let cause = error.detail().unwrap_or(error.message());
             let message =
                 format!("constraint \"{name}\" does not hold until you correct its rows: {cause}");
+            Box::pin(invalidate_foreign_key(session, table, name, cancel)).await?;
             session.notices.push(Notice::warning("01000", message));
         }
     }
     Ok(())
+}
+
+async fn invalidate_foreign_key(
+    session: &mut Session,
+    table: ObjectId,
+    name: &str,
+    cancel: &CancelToken,
+) -> Result<()> {
+    let Some(table) = session.catalog().relations.get(&table).cloned() else { return Ok(()) };
+    let mut relation = Box::new(Relation::clone(&table));
+    let Some(key) = relation.rules.foreign_keys.iter_mut().find(|key| key.name == name) else {
+        return Ok(());
+    };
+    key.is_unvalidated = true;
+    let change = CatalogChange::AlterTable { relation, graph: None, from: table.columns.clone() };
+    let statement = DdlStatement::new("REPAIR", vec![DdlStep::Change(change)]);
+    steps::run(session, &statement, &[], cancel).await.map(drop)
 }
 
 /// Returns whether there was damage.

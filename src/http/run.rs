@@ -61,7 +61,8 @@ async fn execute(
 ) -> Result<StatementOutcome, HttpError> {
     let of = |e: Error| HttpError::of(e, prepared.statement.text());
     let arrays = bind(session, prepared, parameters).map_err(of)?;
-    let outcome = session.execute(prepared, &arrays).await.map_err(of)?;
+    let outcome =
+        session.execute_text(prepared.statement.text(), prepared, &arrays).await.map_err(of)?;
     if outcome.copy_in.is_some() {
         let error = Error::unsupported("COPY FROM STDIN requires a PostgreSQL protocol connection");
         return Err(of(error.with_hint("POST the rows to /v1/tables/<name>/rows.")));

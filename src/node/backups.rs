@@ -38,7 +38,7 @@ pub(super) async fn open_copy(
     let Some(url) = &config.backup_url else { return Ok(None) };
     let identity = meta.state().copy_identity(&config.store_name());
     let to = ObjectStorage::open(url)?;
-    let copy = BackupCopy::new(store.objects(), to, identity, config.backup_retention);
+    let copy = BackupCopy::new(store, to, identity, config.backup_retention);
     match clock::timeout(COPY_CHECK, copy.is_claimed()).await {
         Some(Err(error)) if error.sqlstate() == SqlState::OBJECT_IN_USE => Err(error),
         _ => Ok(Some(copy)),

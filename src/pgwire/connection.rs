@@ -492,7 +492,7 @@ impl<C: WireSession> WireConnection<'_, C> {
         if !prepared.parameters().is_empty() {
             return Ok(Err(Error::user(SqlState::UNDEFINED_PARAMETER, "there is no parameter $1")));
         }
-        let outcome = self.wire.watch(self.client.execute(&prepared, &[])).await?;
+        let outcome = self.wire.watch(self.client.execute_simple(&prepared)).await?;
         self.send_outcome(outcome).await
     }
 

@@ -100,6 +100,13 @@ pub trait WireSession: Send + 'static {
         prepared: &Self::Prepared,
         parameters: &[ArrayRef],
     ) -> impl Future<Output = Result<StatementOutcome>> + Send;
+    /// Runs a statement of a simple query, whose columns the client has not been told.
+    fn execute_simple(
+        &mut self,
+        prepared: &Self::Prepared,
+    ) -> impl Future<Output = Result<StatementOutcome>> + Send {
+        self.execute(prepared, &[])
+    }
     /// Runs a simple query by a cached plan, if there is one.
     fn execute_cached(
         &mut self,
@@ -267,6 +274,10 @@ impl WireSession for Session {
         parameters: &[ArrayRef],
     ) -> Result<StatementOutcome> {
         Session::execute(self, prepared, parameters).await
+    }
+
+    async fn execute_simple(&mut self, prepared: &PreparedStatement) -> Result<StatementOutcome> {
+        self.execute_text(prepared.statement.text(), prepared, &[]).await
     }
 
     async fn execute_cached(&mut self, sql: &str) -> Option<Result<StatementOutcome>> {

@@ -209,6 +209,13 @@ pub trait ShardExecutor: Send + Sync + 'static {
     async fn reset(&self, jobs: Vec<JobId>);
 }
 
+/// No node has accepted a table's locks or writes for some time.
+pub fn table_not_running() -> Error {
+    Error::unavailable("table is recovering and cannot accept writes; retry")
+        .with_hint("Its job is starting or failing: see eddy_catalog.jobs.")
+        .with_cause(eddyline_types::ErrorCause::TableNotRunning)
+}
+
 /// Accepts DML writes to tables.
 pub trait DmlSink: Send + Sync + 'static {
     /// Puts changes into tables, each named once; all end up in one epoch, which is returned. The

@@ -7,7 +7,14 @@ use std::path::Path;
 /// Held until dropped; the operating system frees it when the process ends, however it ends.
 #[derive(Debug)]
 pub struct DirectoryLock {
-    _file: File,
+    file: File,
+}
+
+impl Drop for DirectoryLock {
+    /// Closing is not enough: a child process shares the lock from its fork until its exec.
+    fn drop(&mut self) {
+        self.file.unlock().ok();
+    }
 }
 
 impl DirectoryLock {
@@ -23,7 +30,7 @@ impl DirectoryLock {
             .open(&path)
             .map_err(|e| unusable(dir, &e))?;
         match file.try_lock() {
-            Ok(()) => Ok(DirectoryLock { _file: file }),
+            Ok(()) => Ok(DirectoryLock { file }),
             Err(TryLockError::WouldBlock) => Err(Error::user(
                 SqlState::OBJECT_IN_USE,
                 format!("data directory {} is in use by another process", dir.display()),
@@ -47,6 +54,7 @@ mod tests {
         let first = DirectoryLock::acquire(dir.path()).unwrap();
         let error = DirectoryLock::acquire(dir.path()).unwrap_err();
         assert!(error.message().contains("in use by another process"), "{error}");
+        let _inherited = first.file.try_clone().unwrap();
         drop(first);
         DirectoryLock::acquire(dir.path()).unwrap();
         std::fs::write(dir.path().join("file"), "").unwrap();

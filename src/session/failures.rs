@@ -3,8 +3,9 @@
 
 use crate::outcome::StatementOutcome;
 use crate::session::Session;
-use eddyline_protocol::RelationKind;
+use eddyline_protocol::catalog::JobStatus;
 use eddyline_protocol::visibility::HIDDEN;
+use eddyline_protocol::{Catalog, RelationKind};
 use eddyline_sql::statement::{BoundStatement, DdlStep};
 use eddyline_types::ErrorCause;
 use eddyline_types::{Error, ErrorKind, ObjectId, Result, SqlState};
@@ -32,7 +33,33 @@ pub(crate) fn of_statement(session: &Session, bound: &BoundStatement, error: Err
         return Error::new(error.kind(), error.sqlstate(), "the job failed while it was built")
             .with_detail(HIDDEN);
     }
+    let error = match (bound, relations.as_slice()) {
+        (BoundStatement::Dml(_) | BoundStatement::InsertRows { .. }, [table]) => {
+            of_write(&catalog, *table, error)
+        }
+        _ => error,
+    };
     of_jobs(session, &relations, error)
+}
+
+/// Waiting does not help a write to a table that is quarantined.
+fn of_write(catalog: &Catalog, table: ObjectId, error: Error) -> Error {
+    let status = catalog.jobs.get(&table.into()).map(|job| &job.status);
+    match (catalog.relations.get(&table), status) {
+        (Some(table), Some(JobStatus::Quarantined { reason }))
+            if error.is_caused_by(ErrorCause::TableNotRunning) =>
+        {
+            error
+                .with_message(format!(
+                    "table \"{}\" is quarantined and cannot accept writes",
+                    table.name
+                ))
+                .with_detail(reason)
+                .with_hint("Fix the cause, then run RECOVER.")
+                .with_cause(ErrorCause::Quarantined)
+        }
+        _ => error,
+    }
 }
 
 /// The result of VERIFY MATERIALIZED VIEW. An error can quote a row of the view's inputs, which its

@@ -33,6 +33,15 @@ pub(crate) fn changed_type() -> Error {
         .with_hint("Prepare the statement again.")
 }
 
+/// What a client knows of a statement's result before it runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ResultColumns {
+    /// It may have been told the columns, so they must not change.
+    Fixed,
+    /// It gets the columns with the rows.
+    Unknown,
+}
+
 /// The catalog, settings and user that a statement is bound with.
 pub struct BindEnvironment<'a> {
     session: &'a Session,
@@ -470,7 +479,11 @@ impl PreparedStatement {
     }
 
     /// The cached plan, or a new one if the catalog or the settings have changed.
-    pub(crate) fn current_plan(&self, session: &Session) -> Result<Arc<BoundStatement>> {
+    pub(crate) fn current_plan(
+        &self,
+        session: &Session,
+        columns: ResultColumns,
+    ) -> Result<Arc<BoundStatement>> {
         if self.is_current(session) {
             return Ok(self.plan.clone());
         }
@@ -488,8 +501,11 @@ impl PreparedStatement {
             (None, None) => true,
             _ => false,
         };
-        if !same_result || again.parameters != self.parameters {
+        if again.parameters != self.parameters || !same_result && columns == ResultColumns::Fixed {
             return Err(changed_type());
+        }
+        if !same_result {
+            return Ok(again.plan);
         }
         Ok(self.successor.lock().insert(Box::new(again)).plan.clone())
     }

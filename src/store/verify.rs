@@ -8,6 +8,8 @@ use crate::filter::hash;
 use crate::levels::OpenVersion;
 use crate::sst::read::{ReadContext, SstFile, SstSection};
 use crate::store::Store;
+use bytes::Bytes;
+use eddyline_objects::ObjectStorage;
 use eddyline_protocol::SstInfo;
 use eddyline_protocol::fence::SST_FOLDER;
 use eddyline_protocol::version::SstTable;
@@ -106,6 +108,33 @@ impl Store {
         }
         Ok(())
     }
+}
+
+/// Whether the checksums of a file's contents hold. The file need not be in the current version.
+pub(crate) async fn is_intact(object: &str, contents: Bytes) -> Result<bool> {
+    let info = SstInfo {
+        object: object.to_owned(),
+        size_bytes: contents.len() as u64,
+        rows: 0,
+        tombstones: 0,
+        tables: Vec::new(),
+        epochs: Default::default(),
+    };
+    let memory = ObjectStorage::open("memory://verify")?;
+    memory.put(object, contents).await?;
+    let file = Arc::new(SstFile::new(Arc::new(info), ReadContext::new(memory, 0, 0)));
+    let read = async {
+        for entry in file.footer().await? {
+            let Some(section) = file.section(entry.table).await? else { continue };
+            let count = section.index.blocks.len();
+            for start in (0..count).step_by(BLOCKS) {
+                file.blocks(&section, start..count.min(start + BLOCKS), None).await?;
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(())
+    };
+    Ok(damage(read.await)?.is_ok())
 }
 
 /// Separates corruption (the inner error) from other failures (the outer one).

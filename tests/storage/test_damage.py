@@ -72,6 +72,21 @@ def test_compaction_goes_on_and_the_file_can_be_put_back(loaded):
     ]
 
 
+def test_the_copy_of_a_damaged_file_is_replaced(loaded, tmp_path):
+    copy = tmp_path / "copy"
+    loaded.variables.update(
+        EDDYLINE_BACKUP_URL=str(copy), EDDYLINE_BACKUP_INTERVAL="200ms"
+    )
+    file, whole = damage(loaded)
+    # No query has read the file.
+    loaded.expect(health("t"), [("failed", "damaged")])
+    until(lambda: list(copy.glob("backups/*")), bool)
+    assert [marker.name for marker in copy.glob("damaged/sst/*")] == [file.name]
+    file.write_bytes(whole)
+    until(lambda: list(copy.glob("damaged/sst/*")), [])
+    assert (copy / "sst" / file.name).read_bytes() == whole
+
+
 @pytest.mark.parametrize("at", [0.5, 1])
 def test_repair_keeps_what_is_left_of_a_table(loaded, at):
     # One file then has all of its rows, and those of no other table.
@@ -130,6 +145,12 @@ def test_repair_tells_everyone_who_has_the_lost_rows(loaded):
     assert 'constraint "parent" does not hold' in warnings
     assert 'constraint "whole"' not in warnings
     assert 'the target of sink "feeds" keeps' in warnings
+    is_valid = "SELECT convalidated FROM pg_constraint WHERE conname = 'parent'"
+    validate = "ALTER TABLE child VALIDATE CONSTRAINT parent"
+    assert loaded.rows(is_valid) == [("f",)]
+    assert loaded.refusal(validate)[0] == "23503"
+    loaded.run("DELETE FROM child WHERE k NOT IN (SELECT k FROM t)", validate)
+    assert loaded.rows(is_valid) == [("t",)]
     resume = (
         "DECLARE reader SUBSCRIPTION CURSOR FOR changes SINCE last; FETCH 1 FROM reader"
     )

@@ -1,5 +1,6 @@
 """A transaction stays atomic when a step of its commit or rollback is slow."""
 
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
@@ -26,6 +27,19 @@ def test_a_new_column_appears_with_the_rows_of_its_commit(tmp_path):
         )
         assert result.fetchall() == [(1, 1)]
         commit.result()
+
+
+@pytest.mark.parametrize("query", ["TABLE t", "SELECT * FROM t WHERE id = 1"])
+def test_a_column_can_be_added_between_binding_and_execution(tmp_path, query):
+    delays = "session.execute@select=sleep(1500);session.execute@lookup=sleep(1500)"
+    server = Server(tmp_path, EDDYLINE_FAILPOINTS=delays)
+    server.run("CREATE TABLE t (id int PRIMARY KEY)", "INSERT INTO t VALUES (1)")
+    with connect(server.url) as reader, ThreadPoolExecutor() as pool:
+        read = pool.submit(reader.execute, query, prepare=False)
+        time.sleep(0.2)
+        server.run("ALTER TABLE t ADD c int DEFAULT 2")
+        # On a slow machine the ALTER may come after the read.
+        assert read.result().fetchall() in ([(1, 2)], [(1,)])
 
 
 @pytest.mark.full

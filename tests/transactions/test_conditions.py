@@ -1,5 +1,6 @@
 """A commit depends on what its transaction has read."""
 
+import psycopg
 import pytest
 
 from harness import Server, connect, state, texts, until
@@ -89,3 +90,17 @@ def test_a_name_keeps_its_meaning_in_a_snapshot(server, kind, level):
     assert state(reader, "SELECT n FROM a") == "40001"
     reader.execute("ROLLBACK")
     assert texts(reader, "SELECT n FROM a") == [("2",)]
+
+
+@pytest.mark.full
+@pytest.mark.cluster_full
+def test_a_write_to_a_quarantined_table_says_so(tmp_path):
+    server = Server(tmp_path, EDDYLINE_FAILPOINTS="actors_operator@1=error")
+    server.run("CREATE TABLE t (n int PRIMARY KEY)")
+    until(
+        lambda: server.refusal("INSERT INTO t VALUES (1)")
+        and server.rows("SELECT status FROM eddy_catalog.jobs"),
+        [("quarantined",)],
+    )
+    with pytest.raises(psycopg.Error, match='table "t" is quarantined'):
+        connect(server.url).execute("INSERT INTO t VALUES (1)")

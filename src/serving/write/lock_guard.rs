@@ -2,15 +2,7 @@
 
 use crate::write::locks::LocalLockGuard;
 use eddyline_protocol::control::{DmlChanges, DmlSink, LockTarget, RemoteLocks, WriteReceipt};
-use eddyline_types::ErrorCause;
-use eddyline_types::{Epoch, Error, ObjectId, Result};
-
-/// No node has accepted a table's locks or writes for some time.
-pub fn table_not_running() -> Error {
-    Error::unavailable("table is recovering and cannot accept writes; retry")
-        .with_hint("Its job is starting or failing: see eddy_catalog.jobs.")
-        .with_cause(ErrorCause::TableNotRunning)
-}
+use eddyline_types::{Epoch, ObjectId, Result};
 
 /// Releases its locks on drop.
 pub enum LockGuard {

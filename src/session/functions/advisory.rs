@@ -15,7 +15,7 @@ use eddyline_protocol::control::LockTarget;
 use eddyline_serving::LockGuard;
 use eddyline_system::functions::{number, volatile};
 use eddyline_system::{ScalarUDF, ScalarValue};
-use eddyline_types::{Error, ObjectId, Result, SqlState};
+use eddyline_types::{Error, ErrorCause, ObjectId, Result, SqlState};
 use futures::FutureExt;
 use std::sync::Arc;
 
@@ -24,6 +24,14 @@ const TABLE: &str = "advisory_locks";
 /// The hidden table that has a cluster's advisory locks, once one was taken.
 pub fn advisory_lock_table(catalog: &Catalog) -> Option<ObjectId> {
     catalog.find(REQUESTS_SCHEMA, TABLE).map(|table| table.id)
+}
+
+fn without_hidden_table(error: Error) -> Error {
+    if !error.is_caused_by(ErrorCause::TableNotRunning) {
+        return error;
+    }
+    Error::unavailable("the node that queues advisory locks is recovering; retry")
+        .with_hint("See eddy_catalog.nodes.")
 }
 
 /// Distinguishes the `pg_advisory_*` lock functions.
@@ -61,9 +69,8 @@ impl SessionControl {
 
     async fn lock(&self, name: Vec<u8>, request: AdvisoryLockMode) -> Result<bool> {
         let millis = self.state.lock().lock_timeout_ms;
-        let Some(held) = locks::within_timeout(millis, self.acquire(&name, request)).await? else {
-            return Ok(false);
-        };
+        let acquired = locks::within_timeout(millis, self.acquire(&name, request)).await;
+        let Some(held) = acquired.map_err(without_hidden_table)? else { return Ok(false) };
         let held = Arc::new(held);
         if request.ends_with_transaction {
             return self.defer(PendingAction::Lock(held)).await.map(|()| true);

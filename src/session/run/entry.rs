@@ -5,6 +5,7 @@ use super::lookup::KeyLookupRows;
 use crate::deadline::StatementDeadline;
 use crate::outcome::StatementOutcome;
 use crate::panic_guard::contained_future;
+use crate::prepared::ResultColumns;
 use crate::read_consistency::Access;
 use crate::session::Session;
 use crate::statement::{PreparedStatement, SessionStatement};
@@ -23,15 +24,26 @@ impl Session {
         prepared: &'a PreparedStatement,
         parameters: &'a [ArrayRef],
     ) -> BoxFuture<'a, Result<StatementOutcome>> {
-        self.execute_text(prepared.statement.text(), prepared, parameters)
+        self.execute_as(prepared.statement.text(), prepared, parameters, ResultColumns::Fixed)
     }
 
-    /// The same for a plan that stands in for another text.
+    /// The same for a client that has sent `text` and prepared nothing: a concurrent ALTER may
+    /// still change the columns of the result.
     pub fn execute_text<'a>(
         &'a mut self,
         text: &'a str,
         prepared: &'a PreparedStatement,
         parameters: &'a [ArrayRef],
+    ) -> BoxFuture<'a, Result<StatementOutcome>> {
+        self.execute_as(text, prepared, parameters, ResultColumns::Unknown)
+    }
+
+    fn execute_as<'a>(
+        &'a mut self,
+        text: &'a str,
+        prepared: &'a PreparedStatement,
+        parameters: &'a [ArrayRef],
+        columns: ResultColumns,
     ) -> BoxFuture<'a, Result<StatementOutcome>> {
         Box::pin(async move {
             let timer = self.timer(prepared.kind().label());
@@ -50,6 +62,7 @@ impl Session {
                             self,
                             prepared,
                             &crate::time_zone::from_client(parameters, &prepared.parameters)?,
+                            columns,
                             &cancel,
                         )
                         .await
@@ -109,7 +122,7 @@ impl Session {
     /// statement.
     pub async fn run(&mut self, statement: &SessionStatement) -> Result<StatementOutcome> {
         let prepared = self.prepare(statement, &[]).await?;
-        self.execute(&prepared, &[]).await
+        self.execute_text(statement.text(), &prepared, &[]).await
     }
 
     /// Finds rows by their whole keys: see [`crate::run::lookup`].

@@ -20,7 +20,7 @@ mod vectors;
 use crate::failures;
 use crate::outcome::{CommandTag, Notice, StatementOutcome};
 use crate::plan_validity::PlanDependencies;
-use crate::prepared::BindEnvironment;
+use crate::prepared::{BindEnvironment, ResultColumns};
 use crate::read_consistency::Access;
 use crate::session::Session;
 use crate::statement::{PreparedStatement, ends_failure};
@@ -40,6 +40,7 @@ pub(crate) async fn run(
     session: &mut Session,
     prepared: &PreparedStatement,
     parameters: &[ArrayRef],
+    columns: ResultColumns,
     cancel: &CancelToken,
 ) -> Result<StatementOutcome> {
     check_parameters(prepared, parameters)?;
@@ -50,7 +51,7 @@ pub(crate) async fn run(
     session.control.check_advisory_locks()?;
     let version = session.frontend.catalog().version;
     let catalog = session.view.stored();
-    let bound = match prepared.current_plan(session) {
+    let bound = match prepared.current_plan(session, columns) {
         Ok(bound) => bound,
         // COMMIT and ROLLBACK must work in a failed block; binding them needs nothing that could
         // have failed.

@@ -1,6 +1,7 @@
 //! SQL-level prepared statements: PREPARE, EXECUTE, DEALLOCATE.
 
 use crate::outcome::{CommandTag, StatementOutcome};
+use crate::prepared::ResultColumns;
 use crate::prepared::unknown_statement;
 use crate::session::Session;
 use crate::statement::{NamedStatement, SessionStatement};
@@ -69,7 +70,7 @@ pub(crate) async fn execute(
             })
         });
     let parameters: Vec<ArrayRef> = assigned.collect::<Result<_>>()?;
-    let bound = prepared.current_plan(session)?;
+    let bound = prepared.current_plan(session, ResultColumns::Fixed)?;
     crate::run::dispatch(session, &bound, &parameters, cancel).await
 }
 

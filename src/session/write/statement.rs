@@ -448,25 +448,17 @@ pub(crate) async fn insert(
         pin(session, &[table.id], cancel).await?;
     }
     let (mut held, on_duplicate) = (locks::none(session), session.on_duplicate(table));
-    let done =
-        if on_duplicate == OnDuplicate::Overwrite && (may_replace || !table.has_primary_key()) {
-            let done = from_rows(table, DmlKind::Insert, rows.clone(), None, cancel)?;
-            let keys = touched(table, &latest(session, &[])?.relation(table.id)?.1, &done.changes)?;
-            lock_written(session, &mut held, table, &done.changes, keys.as_ref(), cancel).await?;
-            done
-        } else {
-            let insertion = InsertRequest {
-                table: table.id,
-                rows,
-                on_conflict: None,
-                on_duplicate,
-                may_replace,
-                parameters: &[],
-                returning: None,
-                cancel,
-            };
-            resolve(session, table, insertion, &mut held).await?
-        };
+    let done = if on_duplicate == OnDuplicate::Overwrite
+        && (may_replace || !table.has_primary_key())
+    {
+        let done = from_rows(table, DmlKind::Insert, rows.clone(), None, cancel)?;
+        let keys = touched(table, &latest(session, &[])?.relation(table.id)?.1, &done.changes)?;
+        lock_written(session, &mut held, table, &done.changes, keys.as_ref(), cancel).await?;
+        done
+    } else {
+        let insertion = InsertRequest { may_replace, ..insertion(session, table, rows, cancel) };
+        resolve(session, table, insertion, &mut held).await?
+    };
     Ok((done.affected, write(session, table, done.changes, held, cancel).await?))
 }
 

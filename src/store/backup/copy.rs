@@ -1,11 +1,13 @@
 //! Copies backups with their files to a second object store, and back for a restore.
 //!
 //! The copy has the layout of a store. A backup is written after its files, so each that is there
-//! can be restored.
+//! can be restored. A damaged file is copied too, for the sake of the other tables, but it is marked
+//! and copied again when its original has been put back.
 
 use super::continuous::is_expired;
 use super::{BackupInfo, FOLDER, candidates, content_key, decode, list, load};
 use crate::deletion::DeletionAuthority;
+use crate::{Store, verify};
 use eddyline_env::clock;
 use eddyline_objects::ObjectStorage;
 use eddyline_protocol::fence::{OWNER_FOLDER, SST_FOLDER};
@@ -16,6 +18,11 @@ use std::time::Duration;
 
 /// The folder with one object that names the database whose copy this is.
 const ORIGIN_FOLDER: &str = "copy-of/";
+/// The folder that names the files whose copies are damaged.
+const DAMAGED_FOLDER: &str = "damaged/";
+/// The pause before damaged files are read again doubles up to the longest.
+const FIRST_RECHECK: Duration = Duration::from_secs(1);
+const LONGEST_RECHECK: Duration = Duration::from_secs(300);
 /// Each holds a whole file in memory.
 const CONCURRENT_COPIES: usize = 2;
 
@@ -23,18 +30,18 @@ async fn names(objects: &ObjectStorage, folder: &str) -> Result<BTreeSet<String>
     Ok(objects.list(folder).await?.into_iter().map(|object| object.name).collect())
 }
 
-/// Copies a backup's files that are not `present`, and then the backup.
-async fn copy_backup(
+/// Copies a backup's files that are not `present`, each by `copy_file`, and then the backup.
+async fn copy_backup<F: Future<Output = Result<String>>>(
     from: &ObjectStorage,
     to: &ObjectStorage,
     object: &str,
     present: &mut BTreeSet<String>,
+    copy_file: impl Fn(String) -> F,
 ) -> Result<()> {
     let bytes = from.get(object).await?;
     let missing = &decode(object, &bytes)?.objects - present;
-    let copy =
-        |name: String| async move { to.put(&name, from.get(&name).await?).await.map(|()| name) };
-    let mut copies = futures::stream::iter(missing).map(copy).buffer_unordered(CONCURRENT_COPIES);
+    let mut copies =
+        futures::stream::iter(missing).map(copy_file).buffer_unordered(CONCURRENT_COPIES);
     while let Some(name) = copies.try_next().await? {
         present.insert(name);
     }
@@ -47,9 +54,11 @@ pub async fn import(from: &ObjectStorage, to: &ObjectStorage, target: &str) -> R
         Error::user(SqlState::UNDEFINED_OBJECT, format!("restore_url has no backup for {target}"))
     })?;
     let mut present = names(to, SST_FOLDER).await?;
+    let copy_file =
+        |name: String| async move { to.put(&name, from.get(&name).await?).await.map(|()| name) };
     for backup in list(from).await? {
         if !backup.is_automatic || backup.name == wanted.name {
-            copy_backup(from, to, &backup.object(), &mut present).await?;
+            copy_backup(from, to, &backup.object(), &mut present, copy_file).await?;
         }
     }
     Ok(())
@@ -57,6 +66,7 @@ pub async fn import(from: &ObjectStorage, to: &ObjectStorage, target: &str) -> R
 
 /// Keeps a second store up to date.
 pub struct BackupCopy {
+    store: Store,
     from: ObjectStorage,
     to: ObjectStorage,
     /// Names the database whose copy it is.
@@ -66,23 +76,29 @@ pub struct BackupCopy {
     copied: Option<Vec<BackupInfo>>,
     /// The files of the copy's backups, by their content keys.
     files: BTreeMap<String, BTreeSet<String>>,
+    /// When damaged files are read again, and the pause after that.
+    recheck: (clock::Instant, Duration),
 }
 
 impl BackupCopy {
-    pub fn new(
-        from: &ObjectStorage,
-        to: ObjectStorage,
-        identity: String,
-        retention: Duration,
-    ) -> Self {
-        let from = from.clone().without_disk_cache();
-        BackupCopy { from, to, identity, retention, copied: None, files: BTreeMap::new() }
+    pub fn new(store: &Store, to: ObjectStorage, identity: String, retention: Duration) -> Self {
+        BackupCopy {
+            store: store.clone(),
+            from: store.objects().clone().without_disk_cache(),
+            to,
+            identity,
+            retention,
+            copied: None,
+            files: BTreeMap::new(),
+            recheck: (clock::now(), FIRST_RECHECK),
+        }
     }
 
     /// Copies the newest automatic backup and all named ones, and deletes what has expired.
     pub async fn update(&mut self, authority: &dyn DeletionAuthority) -> Result<()> {
         let backups = list(&self.from).await?;
-        if self.copied.as_ref() == Some(&backups) {
+        let is_recheck_due = self.recheck.0 <= clock::now();
+        if self.copied.as_ref() == Some(&backups) && !is_recheck_due {
             return Ok(());
         }
         authority.verify_ownership().await?;
@@ -97,7 +113,9 @@ impl BackupCopy {
         {
             let key = content_key(&self.from, &backup.name).await?;
             if self.files.get(&key).is_none_or(|files| !files.is_subset(&present)) {
-                copy_backup(&self.from, &self.to, &backup.object(), &mut present).await?;
+                let copy_file = |name| self.copy_file(name);
+                copy_backup(&self.from, &self.to, &backup.object(), &mut present, copy_file)
+                    .await?;
             }
         }
         authority.verify_ownership().await?;
@@ -106,6 +124,39 @@ impl BackupCopy {
         let garbage = &needed - &self.load_files().await?;
         self.to.delete_all(&Vec::from_iter(garbage)).await?;
         self.copied = Some(backups);
+        if is_recheck_due {
+            let pause = self.recheck.1;
+            self.recheck = (clock::now() + pause, LONGEST_RECHECK.min(2 * pause));
+            self.replace_damaged_files().await?;
+        }
+        Ok(())
+    }
+
+    async fn copy_file(&self, name: String) -> Result<String> {
+        let contents = self.from.get(&name).await?;
+        if !verify::is_intact(&name, contents.clone()).await? {
+            tracing::warn!(object = name, "a file for backup_url is damaged");
+            self.store.inner.context.suspects.add(&name);
+            self.to.put(&format!("{DAMAGED_FOLDER}{name}"), name.clone().into()).await?;
+        }
+        self.to.put(&name, contents).await.map(|()| name)
+    }
+
+    async fn replace_damaged_files(&self) -> Result<()> {
+        for marker in names(&self.to, DAMAGED_FOLDER).await? {
+            let Some(name) = marker.strip_prefix(DAMAGED_FOLDER) else { continue };
+            if self.to.stat(name).await?.is_some() {
+                if self.from.stat(name).await?.is_none() {
+                    continue;
+                }
+                let contents = self.from.get(name).await?;
+                if !verify::is_intact(name, contents.clone()).await? {
+                    continue;
+                }
+                self.to.put(name, contents).await?;
+            }
+            self.to.delete(&marker).await?;
+        }
         Ok(())
     }
 
