@@ -26,6 +26,8 @@ pub(crate) enum Rule {
     JsonAsText,
     /// A connector's options are compared and refreshed, and its plan may gain a projection.
     ConnectorPlans,
+    /// A new relation is rejected if an input has lost a column since it was planned.
+    DroppedColumns,
 }
 
 impl Rule {
@@ -37,6 +39,7 @@ impl Rule {
             Rule::OnlineChanges => 19,
             Rule::JsonAsText => 21,
             Rule::ConnectorPlans => 26,
+            Rule::DroppedColumns => 27,
         }
     }
 

@@ -85,7 +85,27 @@ impl MetaState {
                 format!("relation \"{}\" already exists", relation.name),
             ));
         }
-        self.check_references(relation)
+        self.check_references(relation)?;
+        self.check_input_columns(relation)
+    }
+
+    /// DROP COLUMN does not see a reader that is still being planned or staged.
+    fn check_input_columns(&self, relation: &Relation) -> Result<(), ChangeRejection> {
+        let uses = |id: ObjectId, at: usize| {
+            let mut bound = relation.inputs.iter().filter(|input| input.id == id);
+            bound.any(|input| input.columns.iter().any(|(_, position)| *position == at))
+                || relation.index().is_some_and(|index| index.table == id && index.uses(at))
+        };
+        let mut inputs = relation.depends_on.iter().filter_map(|id| self.catalog.relations.get(id));
+        let altered = inputs.find(|input| {
+            input.columns.iter().enumerate().any(|(at, column)| column.hidden && uses(input.id, at))
+        });
+        match altered.filter(|_| Rule::DroppedColumns.holds(&self.catalog)) {
+            Some(input) => {
+                Err(concurrent(format!("a column of \"{}\" was dropped concurrently", input.name)))
+            }
+            None => Ok(()),
+        }
     }
 
     pub(crate) fn check_references(&self, relation: &Relation) -> Result<(), ChangeRejection> {

@@ -1,5 +1,8 @@
 """A commit depends on what its transaction has read."""
 
+import time
+from concurrent.futures import ThreadPoolExecutor
+
 import psycopg
 import pytest
 
@@ -98,9 +101,47 @@ def test_a_write_to_a_quarantined_table_says_so(tmp_path):
     server = Server(tmp_path, EDDYLINE_FAILPOINTS="actors_operator@1=error")
     server.run("CREATE TABLE t (n int PRIMARY KEY)")
     until(
-        lambda: server.refusal("INSERT INTO t VALUES (1)")
-        and server.rows("SELECT status FROM eddy_catalog.jobs"),
+        lambda: (
+            server.refusal("INSERT INTO t VALUES (1)")
+            and server.rows("SELECT status FROM eddy_catalog.jobs")
+        ),
         [("quarantined",)],
     )
     with pytest.raises(psycopg.Error, match='table "t" is quarantined'):
         connect(server.url).execute("INSERT INTO t VALUES (1)")
+
+
+@pytest.mark.parametrize(
+    "create",
+    [
+        "VIEW v AS SELECT a FROM t",
+        "MATERIALIZED VIEW v AS SELECT a FROM t",
+        "INDEX v ON t (a)",
+        "INDEX v ON t ((a + 1))",
+        "INDEX v ON t (b) INCLUDE (a)",
+    ],
+)
+def test_a_new_reader_and_a_dropped_column_exclude_each_other(tmp_path, create):
+    server = Server(tmp_path, EDDYLINE_FAILPOINTS="ddl.slow_create=error(2)")
+    server.run("CREATE TABLE t (a int, b int)")
+    with ThreadPoolExecutor() as pool:
+        created = pool.submit(state, connect(server.url), f"CREATE {create}")
+        time.sleep(0.2)
+        state(server.connection, "ALTER TABLE t DROP a")
+        created.result()
+    has_column = "SELECT 1 FROM information_schema.columns WHERE table_name = 't' AND column_name = 'a'"
+    has_reader = "SELECT 1 FROM pg_class WHERE relname = 'v'"
+    assert server.rows(has_column) == server.rows(has_reader)
+
+
+def test_a_view_is_rebuilt_after_an_unused_column_was_dropped(tmp_path):
+    server = Server(tmp_path)
+    server.run(
+        "CREATE TABLE t (a int, b int, c int); INSERT INTO t VALUES (1, 2, 3)",
+        "CREATE MATERIALIZED VIEW v AS SELECT a FROM t",
+        "ALTER TABLE t DROP b",
+        "BEGIN; CREATE VIEW w AS SELECT a FROM t; ALTER TABLE t DROP c; COMMIT",
+        "REPAIR MATERIALIZED VIEW v",
+        "ALTER TABLE t ADD PRIMARY KEY (a)",
+    )
+    assert server.rows("TABLE v UNION ALL TABLE w") == [("1",), ("1",)]
