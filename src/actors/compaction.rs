@@ -275,7 +275,7 @@ impl StreamWorker {
                 }
                 if let Some(retention) = config.retention {
                     let oldest_ms =
-                        clock::trusted_millis().saturating_sub(retention.as_millis() as u64);
+                        clock::unix_millis().saturating_sub(retention.as_millis() as u64);
                     forgetting.forget_before(catalog.borrow().epoch_at(oldest_ms));
                 }
                 deliver(CompactionTick { collect_garbage });

@@ -624,14 +624,18 @@ impl ShardRegistry {
         self.report(ExecutorEvent::Stalled { domain, attempt, error });
     }
 
-    /// Handles a shard failure. During the build, `build` returns it; afterwards it is reported to
-    /// meta, once per attempt.
+    /// Handles a shard failure. During the build, `build` returns it and meta learns only its job;
+    /// afterwards it is reported to meta, once per attempt.
     pub fn failed(&self, job: JobId, failure: &ShardFailure) {
         let registry = self.registry.lock();
-        let Some(entry) = registry.jobs.get(&job).filter(|e| e.is_built) else { return };
-        let (domain, attempt) = (entry.domain, entry.attempt);
+        let Some(entry) = registry.jobs.get(&job) else { return };
+        let (domain, attempt, is_built) = (entry.domain, entry.attempt, entry.is_built);
         drop(registry);
-        self.fail_domain(domain, attempt, job, failure.operator.clone(), failure.error.clone());
+        if is_built {
+            self.fail_domain(domain, attempt, job, failure.operator.clone(), failure.error.clone());
+        } else if !self.config.catalog.borrow().is_upgrading() {
+            self.report(ExecutorEvent::StartFailed { attempt, job });
+        }
     }
 
     /// Asks meta to detach a job. `false`: it reads no other job, so there is nothing to detach it

@@ -1,10 +1,10 @@
 //! Recovery from a damaged file and from a wrong clock: REPAIR, and ALTER SYSTEM RESET CLOCK.
 
 use crate::steps::{self, replace};
-use eddyline_protocol::catalog::{CatalogChange, RelationKind};
+use eddyline_protocol::catalog::{CatalogChange, Job, RelationKind};
 use eddyline_protocol::control::DmlChanges;
 use eddyline_protocol::fault::{RebuildReason, RelationFault};
-use eddyline_protocol::plan::OperatorKind;
+use eddyline_protocol::plan::{FragmentHead, OperatorKind};
 use eddyline_protocol::store_change::StoreChange;
 use eddyline_protocol::{Catalog, Relation, StoreVersion};
 use eddyline_raft_meta::MetaRequest;
@@ -110,10 +110,17 @@ async fn salvage(
         )));
         return Ok(false);
     };
+    let may_read_again =
+        job.is_some_and(|job| has_damaged_offsets(job, store.snapshot().version()));
     if !session.variables.is_on("allow_state_loss") {
         let message = format!("{what} would lose the changes in the damaged part of {file}");
+        let detail = if may_read_again {
+            "Its connector would lose its position: it could skip input, or read it again and store it twice."
+        } else {
+            "Rows would be missing, or return to an earlier version."
+        };
         return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message)
-            .with_detail("Rows would be missing, or return to an earlier version.")
+            .with_detail(detail)
             .with_hint(
                 "Put the file back from a copy and run VERIFY STORE, or SET allow_state_loss = on.",
             ));
@@ -134,7 +141,19 @@ async fn salvage(
     }
     let message = format!("{what} has lost the changes in the damaged part of {file}");
     session.notices.push(Notice::warning("01000", message));
+    if may_read_again {
+        let message = format!(
+            "the connector of {what} has lost its position, and may skip input or store it twice; create it again for an exact result"
+        );
+        session.notices.push(Notice::warning("01000", message));
+    }
     Ok(true)
+}
+
+fn has_damaged_offsets(job: &Job, version: &StoreVersion) -> bool {
+    job.graph.fragments.iter().any(|fragment| {
+        matches!(fragment.head, FragmentHead::Source { offsets, .. } if version.damage_of(offsets).next().is_some())
+    })
 }
 
 async fn rebuild(

@@ -7,6 +7,7 @@ use crate::simulation;
 use parking_lot::Mutex;
 use std::future::Future;
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 pub use crate::clock_guard::JUMP_TOLERANCE_MS;
@@ -32,8 +33,8 @@ pub fn monotonic_nanos() -> u64 {
 /// Start time of a simulation, in microseconds since the Unix epoch.
 const SIMULATED_START: u64 = 1_800_000_000_000_000;
 
-/// Microseconds since the Unix epoch.
-pub fn unix_micros() -> u64 {
+/// The system's clock, in microseconds since the Unix epoch.
+fn system_micros() -> u64 {
     if let Some(elapsed) = simulation::elapsed() {
         return (SIMULATED_START + elapsed.as_micros() as u64)
             .saturating_add_signed(simulation::clock_offset_micros());
@@ -43,19 +44,49 @@ pub fn unix_micros() -> u64 {
         .map_or(0, |d| d.as_micros() as u64)
 }
 
-/// Milliseconds since the Unix epoch.
+/// The system's clock with its jumps: for checks of that clock, and for times that are compared
+/// with those of other systems.
+pub fn system_millis() -> u64 {
+    system_micros() / 1000
+}
+
+/// The guard's offset while no jump is ignored. A reading that agrees with it needs no lock.
+static STEADY_OFFSET_MS: AtomicI64 = AtomicI64::new(i64::MIN);
+const STEADY_TOLERANCE_MS: u64 = 100;
+
+/// The trusted time, which ignores a recent jump of the system's clock, in microseconds since the
+/// Unix epoch.
+pub fn unix_micros() -> u64 {
+    let (system_us, monotonic_us) = (system_micros(), monotonic_nanos() / 1000);
+    let (system_ms, monotonic_ms) = (system_us / 1000, monotonic_us / 1000);
+    let offset_ms = system_ms as i64 - monotonic_ms as i64;
+    let is_real = !simulation::is_on();
+    if is_real
+        && STEADY_OFFSET_MS.load(Ordering::Relaxed).abs_diff(offset_ms) <= STEADY_TOLERANCE_MS
+    {
+        return system_us;
+    }
+    with_guard(|guard| {
+        let trusted_ms = guard.read(system_ms, monotonic_ms, suspended_millis);
+        let is_steady = trusted_ms == system_ms;
+        if is_real {
+            STEADY_OFFSET_MS.store(if is_steady { offset_ms } else { i64::MIN }, Ordering::Relaxed);
+        }
+        if is_steady { system_us } else { trusted_ms * 1000 + monotonic_us % 1000 }
+    })
+}
+
+/// [`unix_micros`] in milliseconds.
 pub fn unix_millis() -> u64 {
     unix_micros() / 1000
 }
 
-/// [`unix_millis`] without its recent jumps: the time for epochs, and for what expires.
-pub fn trusted_millis() -> u64 {
-    with_guard(|guard| guard.read(unix_millis(), monotonic_nanos() / 1_000_000, suspended_millis))
-}
-
 /// Follows the wall clock from now on, also if it has just jumped.
 pub fn accept_jump() {
-    with_guard(|guard| *guard = ClockGuard::default());
+    with_guard(|guard| {
+        *guard = ClockGuard::default();
+        STEADY_OFFSET_MS.store(i64::MIN, Ordering::Relaxed);
+    });
 }
 
 fn with_guard<T>(work: impl FnOnce(&mut ClockGuard) -> T) -> T {

@@ -29,7 +29,9 @@ impl ClockGuard {
             Some(offset) if is_near(offset) => {}
             Some(offset) => {
                 let is_new = self.jumped_at.is_none();
-                let held_ms = monotonic_ms - *self.jumped_at.get_or_insert(monotonic_ms);
+                // Readings of several threads arrive in any order.
+                let held_ms =
+                    monotonic_ms.saturating_sub(*self.jumped_at.get_or_insert(monotonic_ms));
                 let is_real = held_ms >= offset.abs_diff(now).min(MAX_HOLD_MS)
                     || self.previous.is_some_and(is_near)
                     || is_new && is_near(offset + suspended_ms() - self.suspended_ms);

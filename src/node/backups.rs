@@ -92,7 +92,7 @@ impl ContinuousBackup {
                 listed_at = clock::now();
             }
             let start = clock::now();
-            let start_ms = clock::trusted_millis();
+            let start_ms = clock::unix_millis();
             let version = self.meta.version().id;
             let catalog = self.meta.catalog();
             if saved
@@ -110,7 +110,7 @@ impl ContinuousBackup {
     }
 
     async fn back_up(&self, schedule: &mut BackupSchedule) -> Result<()> {
-        if !epochs::is_ahead(self.meta.state().reserved, clock::trusted_millis()) {
+        if !epochs::is_ahead(self.meta.state().reserved, clock::unix_millis()) {
             schedule.distrust_future_times();
         }
         let mut backup = std::pin::pin!(schedule.back_up(&*self.lease, || self.meta.backup()));
@@ -125,7 +125,7 @@ impl ContinuousBackup {
     /// Keeps the second store up to date while this node has the lease.
     pub(super) async fn copy(self) {
         while self.copy.is_some() {
-            let start_ms = clock::trusted_millis();
+            let start_ms = clock::unix_millis();
             if self.lease.held().is_some() {
                 match self.update_copy().await {
                     Ok(()) => metrics::gauge!("eddyline_backup_copy_timestamp_seconds")

@@ -45,7 +45,16 @@ pub(super) async fn check(
         if summary.cluster != 0 {
             let checks = || async {
                 check_store(config, objects, &summary, || log.state()).await?;
-                if is_forced { Ok(()) } else { progress::check(config, objects, &summary).await }
+                match progress::check(config, objects, &summary).await {
+                    Err(error) if is_forced => {
+                        tracing::warn!(
+                            "--force-new-cluster overrides this check: {}",
+                            error.message()
+                        );
+                        Ok(())
+                    }
+                    checked => checked,
+                }
             };
             only_refusals(config, checks).await?;
         }
@@ -133,7 +142,7 @@ fn is_skewed(config: &Config, difference_ms: u64) -> bool {
 }
 
 fn check_clock_against_log(config: &Config, state: &MetaState) -> Result<()> {
-    let now_ms = clock::unix_millis();
+    let now_ms = clock::system_millis();
     let logged_ms = state.reserved.millis();
     if !is_skewed(config, logged_ms.saturating_sub(now_ms)) {
         return Ok(());
@@ -151,12 +160,12 @@ async fn check_members(
     transport: &RpcTransport,
 ) -> Result<()> {
     let members = leader_of(None, cluster, transport).describe_members().await;
-    let now_ms = clock::unix_millis();
+    let now_ms = clock::system_millis();
     let differs =
         |(_, member): &(_, MemberDescription)| is_skewed(config, member.unix_ms.abs_diff(now_ms));
     if let Some((address, member)) = members.first().filter(|_| members.iter().all(differs)) {
         let message = format!(
-            "the clock says {}, but that of the meta node {address} says {}",
+            "the clock says {}, but the time of the meta node {address} is {}",
             utc(now_ms),
             utc(member.unix_ms)
         );

@@ -19,7 +19,7 @@ const TICK: Duration = Duration::from_secs(60);
 pub(crate) fn keep_changes(store: &Store, meta: &MetaHandle) {
     let catalog = meta.weak_catalog();
     store.keep_changes(move || {
-        catalog().map(|catalog| catalog.kept_changes(clock::trusted_millis())).unwrap_or_default()
+        catalog().map(|catalog| catalog.kept_changes(clock::unix_millis())).unwrap_or_default()
     });
 }
 
@@ -29,12 +29,12 @@ pub(crate) async fn limit_errors(store: Store, meta: MetaHandle, retention: Dura
     loop {
         let oldest = meta
             .catalog()
-            .epoch_at(clock::trusted_millis().saturating_sub(retention.as_millis() as u64));
+            .epoch_at(clock::unix_millis().saturating_sub(retention.as_millis() as u64));
         match first_keys(&meta.catalog(), oldest) {
             Ok(keys) => store.forget_rows_below(keys),
             Err(error) => tracing::warn!(%error, "could not expire old error records"),
         }
-        let now_ms = clock::trusted_millis();
+        let now_ms = clock::unix_millis();
         if !meta.catalog().expired_predecessors(now_ms).is_empty()
             && let Err(error) = meta.change_catalog(CatalogChange::ExpirePredecessors(now_ms)).await
         {

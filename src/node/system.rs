@@ -149,13 +149,12 @@ async fn refresh(
             clock::accept_jump();
         }
         // The guard times a jump from when it first sees it.
-        clock::trusted_millis();
+        clock::unix_millis();
         fetch_stats(&meta, others.as_deref(), &cache).await;
         let (status, barriers) = (meta.status().await, meta.barriers().await);
         {
             let mut cache = cache.lock().unwrap_or_else(PoisonError::into_inner);
-            cache.status_ms =
-                if status.is_ok() { clock::trusted_millis() } else { cache.status_ms };
+            cache.status_ms = if status.is_ok() { clock::unix_millis() } else { cache.status_ms };
             cache.status = status.ok();
             cache.barriers = barriers.unwrap_or_default();
         }
@@ -257,12 +256,12 @@ impl SystemState for NodeSystemState {
 
     fn meta_lost_at(&self) -> Option<u64> {
         let last_ms = self.with(|cache| cache.status_ms).max(self.started_ms);
-        (last_ms + UNREACHABLE_AFTER_MS < clock::trusted_millis()).then_some(last_ms)
+        (last_ms + UNREACHABLE_AFTER_MS < clock::unix_millis()).then_some(last_ms)
     }
 
     fn clock_fault(&self) -> Option<String> {
-        let wall_ms = clock::unix_millis();
-        let trusted_ms = clock::trusted_millis();
+        let wall_ms = clock::system_millis();
+        let trusted_ms = clock::unix_millis();
         let reserved = self.meta.state().reserved;
         if wall_ms.abs_diff(trusted_ms) > clock::JUMP_TOLERANCE_MS {
             return Some(format!(

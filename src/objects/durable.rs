@@ -43,7 +43,7 @@ impl DurableDirectory {
             let modified_ms = modified
                 .and_then(|t| t.duration_since(std::time::UNIX_EPOCH).ok())
                 .map_or(0, |d| d.as_millis() as u64);
-            if clock::unix_millis().saturating_sub(modified_ms) > TEMPORARY_AGE_MS {
+            if clock::system_millis().saturating_sub(modified_ms) > TEMPORARY_AGE_MS {
                 // Failure only wastes space, and another process may have removed the file.
                 let _ = std::fs::remove_file(entry.path());
             }

@@ -149,7 +149,7 @@ impl HttpResponse {
     /// The pause that the server asks for.
     pub fn retry_after(&self) -> Option<Duration> {
         let value = self.headers.get("retry-after")?.to_str().ok()?;
-        Some(pause(value, clock::unix_millis())?.min(LONGEST_PAUSE))
+        Some(pause(value, clock::system_millis())?.min(LONGEST_PAUSE))
     }
 }
 

@@ -201,8 +201,9 @@ impl AwsSigner {
 
     /// The headers to add to a request.
     pub async fn sign(&self, method: &Method, url: &Url, body: &[u8]) -> Result<HeaderMap> {
-        let keys = self.keys(clock::unix_millis()).await?;
-        let signature = AwsSignature::new(&keys, &self.region, &self.service, clock::unix_millis());
+        let keys = self.keys(clock::system_millis()).await?;
+        let signature =
+            AwsSignature::new(&keys, &self.region, &self.service, clock::system_millis());
         signature.headers(method, url, &[("x-amz-content-sha256", &hex_sha256(body))], body)
     }
 }

@@ -374,7 +374,8 @@ impl<C: WireSession> WireConnection<'_, C> {
     async fn finish(&mut self) -> Result<(), Disconnect> {
         self.skipping = false;
         self.extended.end_of_pipeline(self.client.transaction_status());
-        if std::mem::take(&mut self.is_in_pipeline)
+        let has_failed = self.client.transaction_status() == TransactionStatus::Failed;
+        if (std::mem::take(&mut self.is_in_pipeline) || has_failed)
             && let Err(e) = self.wire.watch(Box::pin(self.client.end_text())).await?
         {
             self.fail(&e);

@@ -87,7 +87,7 @@ pub trait WireSession: Send + 'static {
     fn parse(&self, sql: &str) -> Result<Vec<Self::Statement>>;
     /// Begins the implicit transaction of a multi-statement query or pipeline.
     fn begin_text(&mut self);
-    /// Ends the implicit transaction.
+    /// Ends the implicit transaction, or releases what a failed block holds.
     fn end_text(&mut self) -> impl Future<Output = Result<()>> + Send;
     /// Binds a statement.
     fn prepare(

@@ -176,6 +176,13 @@ pub enum ExecutorEvent {
         #[serde(serialize_with = "crate::codec::needs::<27, _, _>")]
         below: u64,
     },
+    /// A shard of this job makes a build fail. Sent before the build returns its error.
+    StartFailed {
+        /// Echo of the build call.
+        #[serde(serialize_with = "crate::codec::needs::<27, _, _>")]
+        attempt: u64,
+        job: JobId,
+    },
 }
 
 /// The node's actors, as meta sees them.

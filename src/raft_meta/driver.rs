@@ -114,7 +114,7 @@ pub(crate) struct CoordinatorDriver {
 }
 
 pub(crate) fn now() -> ClockReading {
-    ClockReading { mono_us: clock::monotonic_nanos() / 1000, unix_ms: clock::trusted_millis() }
+    ClockReading { mono_us: clock::monotonic_nanos() / 1000, unix_ms: clock::unix_millis() }
 }
 
 impl CoordinatorDriver {

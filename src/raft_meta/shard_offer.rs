@@ -111,6 +111,7 @@ impl ShardOffer {
             ExecutorEvent::RowIds { below } => self.row_ids_below = *below,
             // The next leader begins with a checkpoint of all jobs, and a stall is reported again.
             ExecutorEvent::Stalled { .. }
+            | ExecutorEvent::StartFailed { .. }
             | ExecutorEvent::Wake { .. }
             | ExecutorEvent::Write { .. } => {}
         }

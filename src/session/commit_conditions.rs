@@ -1,12 +1,23 @@
 //! What a transaction has relied on. `write::conditions` checks it at the commit.
 
+use crate::meta_client::MetaClient;
 use eddyline_serving::ReadPoint;
-use eddyline_types::{Epoch, JobId, ObjectId};
+use eddyline_types::{Epoch, JobId, ObjectId, Result};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
 /// The newest epoch that was read of a job, by generation.
 pub(crate) type EarlyReads = BTreeMap<(JobId, u64), Epoch>;
+
+/// Fails with 40001 if they were rolled back.
+pub(crate) async fn wait_until_durable(meta: &dyn MetaClient, reads: EarlyReads) -> Result<()> {
+    for ((job, generation), epoch) in reads {
+        if meta.catalog().jobs.contains_key(&job) {
+            meta.wait_committed(job, generation, epoch).await?;
+        }
+    }
+    Ok(())
+}
 
 #[derive(Default)]
 pub(crate) struct CommitConditions(pub Mutex<Conditions>);
@@ -16,7 +27,7 @@ pub(crate) struct Conditions {
     pub reads: EarlyReads,
     /// The version of each sequence at its first number.
     pub sequences: BTreeMap<ObjectId, u64>,
-    /// A write has found nothing to change.
+    /// A write has found nothing to change, or was a notification.
     pub has_empty_write: bool,
 }
 

@@ -13,8 +13,10 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Minimum block size: the number of values that PostgreSQL may skip after a crash.
+/// The usual block size: the number of values that PostgreSQL may skip after a crash.
 const BLOCK: u64 = 32;
+/// A block leaves room for this many more, so that no frontend holds much of a small range.
+const BLOCKS_LEFT: u64 = 64;
 /// Maximum attempts under concurrent updates.
 const ATTEMPTS: usize = 1000;
 
@@ -48,6 +50,22 @@ fn sequence_exhausted(relation: &Relation, sequence: &Sequence) -> Error {
         SqlState("2200H"),
         format!("nextval: reached {end} value of sequence \"{}\" ({value})", relation.name),
     )
+}
+
+fn block_size(sequence: &Sequence) -> u64 {
+    let end = if sequence.increment > 0 { sequence.max } else { sequence.min };
+    let left =
+        sequence.next.map_or(0, |next| next.abs_diff(end) / sequence.increment.unsigned_abs());
+    BLOCK.min(left / BLOCKS_LEFT).max(sequence.cache as u64)
+}
+
+/// The warning for a CACHE that promises more order than the frontends of a cluster give.
+pub(crate) fn ignored_cache(cache: i64) -> Option<String> {
+    (cache < BLOCK as i64).then(|| {
+        format!(
+            "CACHE {cache} is ignored: each frontend reserves {BLOCK} values at a time, so values from different frontends are not in order"
+        )
+    })
 }
 
 impl SequenceCache {
@@ -145,7 +163,7 @@ impl SequenceCache {
             }
             let (taken, Sequence { increment, version, .. }) = self
                 .change(sequence, |relation, s| {
-                    s.take(missing.max(BLOCK).max(s.cache as u64))
+                    s.take(missing.max(block_size(s)))
                         .ok_or_else(|| sequence_exhausted(relation, s))
                 })
                 .await?;

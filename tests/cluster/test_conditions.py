@@ -150,3 +150,29 @@ def test_open_transactions_outlast_a_rebalancing(nodes):
             commits += 1
         moving.result()
     assert texts(other, "SELECT n FROM t") == [(str(2 * commits),)]
+
+
+def test_locks_of_a_transaction_are_free_when_it_is_undone(nodes):
+    holder, other = clients(nodes)
+    lock = "SELECT pg_advisory_xact_lock(%d)"
+    is_free = "SELECT pg_try_advisory_xact_lock(1), pg_try_advisory_xact_lock(2)"
+    for _ in range(10):
+        holder.execute(f"BEGIN; {lock % 1}; SAVEPOINT s; {lock % 2}; ROLLBACK TO s")
+        assert texts(other, is_free) == [("f", "t")]
+        assert state(holder, f"{lock % 2}; SELECT 1 / 0") == "22012"
+        assert texts(other, is_free) == [("f", "t")]
+        holder.execute("ROLLBACK TO s; RELEASE s")
+        assert state(holder, "SELECT 1 / 0") == "22012"
+        assert texts(other, is_free) == [("t", "t")]
+        holder.execute("ROLLBACK")
+
+
+def test_no_frontend_holds_much_of_a_small_sequence(nodes):
+    first, second = clients(nodes)
+    warnings = []
+    first.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
+    first.execute("CREATE SEQUENCE small MAXVALUE 5 CYCLE")
+    drawn = [texts(client, "SELECT nextval('small')") for client in [first, second] * 3]
+    assert [rows[0][0] for rows in drawn] == list("123451")
+    first.execute("CREATE SEQUENCE large CACHE 100; CREATE SEQUENCE strict CACHE 1")
+    assert [warning.split(":")[0] for warning in warnings] == ["CACHE 1 is ignored"]

@@ -45,10 +45,20 @@ def test_a_jump_that_is_taken_back_is_reported_and_has_no_effect(tmp_path, jump)
     clock = Clock(tmp_path / "clock")
     server = Server(tmp_path / "data", **clock.variables)
     create(server)
+    server.run(
+        "CREATE TABLE read (n int, at timestamptz AS proctime(), WATERMARK FOR at AS at) APPEND ONLY",
+        "CREATE TABLE sent (n int, at timestamptz DEFAULT now(), WATERMARK FOR at AS at - interval '1 hour') APPEND ONLY",
+    )
+    inserts = [f"INSERT INTO {table} (n) VALUES (1)" for table in ["read", "sent"]]
     clock.set(jump)
-    server.run("UPDATE events SET at = at + interval '1 second'")
+    server.run("UPDATE events SET at = at + interval '1 second'", *inserts)
+    assert len(server.rows(RECENT)) == 26
     server.expect(HEALTH, [("stalled", "clock")])
     clock.set(0)
+    server.run(*inserts)
+    for table in ["read", "sent"]:
+        near = "at BETWEEN now() - interval '1 hour' AND now() + interval '1 hour'"
+        assert server.rows(f"SELECT count(*) FROM {table} WHERE {near}") == [("2",)]
     server.run("UPDATE events SET at = at + interval '1 second'")
     assert server.rows("SELECT count(*) FROM recent") == [("26",)]
     server.expect(HEALTH, lambda rows: rows[0][0] == "healthy")
@@ -137,7 +147,7 @@ def test_a_node_with_a_wrong_clock_does_not_join(tmp_path, skew):
     cluster.stop("frontend-0")
     clock = Clock(tmp_path / "clock", skew)
     message = refusal(cluster.arguments("frontend-0"), **clock.variables)
-    assert f"that of the meta node {cluster.address('all-0')} says" in message
+    assert f"the time of the meta node {cluster.address('all-0')} is" in message
     clock.set(0)
     cluster.start("frontend-0", **clock.variables)
     until(lambda: texts(connect(cluster.url("frontend-0")), "SELECT 1"), [("1",)])

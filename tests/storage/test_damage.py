@@ -1,8 +1,11 @@
 """A damaged file affects only its table, and has remedies."""
 
+import re
+import struct
+
 import pytest
 
-from harness import Server, until
+from harness import Server, state, until
 from storage.tables import load
 
 pytestmark = pytest.mark.cluster_full
@@ -37,6 +40,35 @@ def damage(server, at=0.5):
     file.write_bytes(whole[:start] + bytes(64) + whole[start + 64 :])
     server.start(**server.variables)
     return file, whole
+
+
+def section_starts(contents):
+    """Where the blocks of each table begin in a file: see docs/FORMAT.md."""
+    tail = len(contents) - 20
+    at = tail - struct.unpack_from("<I", contents, tail)[0] + 4
+    starts, start = {}, 0
+    while at < tail:
+        table, _, index, length, _, filters = struct.unpack_from(
+            "<IQQIII", contents, at
+        )
+        starts[table], start = start, index + length
+        at += 32 + 20 * filters
+    return starts
+
+
+def damage_state(server, name):
+    """Damages the first block of a state table in all files."""
+    server.run("FLUSH", "VACUUM FULL")
+    tables = server.rows("SELECT * FROM eddy_catalog.state_tables")
+    (table,) = [int(row[0]) for row in tables if re.fullmatch(name, row[2])]
+    server.kill()
+    for file in (server.folder / "store/sst").glob("*.sst"):
+        contents = bytearray(file.read_bytes())
+        if (start := section_starts(contents).get(table)) is not None:
+            contents[start + 8] ^= 0xFF
+            file.write_bytes(contents)
+    server.start(**server.variables)
+    assert server.rows("VERIFY STORE")
 
 
 def commit_often(server, first):
@@ -159,3 +191,48 @@ def test_repair_tells_everyone_who_has_the_lost_rows(loaded):
         "DECLARE fresh SUBSCRIPTION CURSOR FOR changes", "DELETE FROM t WHERE k = -1"
     )
     assert len(loaded.rows("FETCH 1 FROM fresh WITH (timeout = '20s')")) == 1
+
+
+@pytest.mark.parametrize(
+    ("kind", "target"), [("MATERIALIZED VIEW", ""), ("SINK", "INTO copy")]
+)
+def test_a_job_whose_state_cannot_be_loaded_fails_alone(loaded, kind, target):
+    loaded.run(
+        "CREATE TABLE copy (k bigint PRIMARY KEY, n bigint)",
+        f"CREATE {kind} counts {target} AS SELECT k, count(*) AS n FROM t GROUP BY k",
+    )
+    damage_state(loaded, r"counts_agg_\d+")
+    until(lambda: state(loaded.connection, "DELETE FROM t WHERE k >= 10"), None)
+    until(lambda: state(loaded.connection, "DELETE FROM t WHERE k >= 5"), None)
+    loaded.expect(health("counts"), [("failed", "damaged")])
+    loaded.expect(health("t"), lambda rows: rows[0][0] == "healthy")
+    loaded.run("TRUNCATE copy", "SET allow_state_loss = on", f"REPAIR {kind} counts")
+    result = f"SELECT count(*) FROM {'copy' if target else 'counts'}"
+    loaded.expect(result, loaded.rows("SELECT count(*) FROM t"))
+
+
+def test_a_repaired_index_is_read_no_more(loaded):
+    loaded.run(
+        "CREATE TABLE items (id int PRIMARY KEY, n int)",
+        "INSERT INTO items SELECT i, i FROM generate_series(1, 20000) i",
+        "CREATE INDEX by_n ON items (n)",
+        "CREATE MATERIALIZED VIEW joined AS SELECT id FROM other JOIN items USING (n)",
+    )
+    damage_state(loaded, "by_n")
+    loaded.run("REPAIR INDEX by_n")
+    # A block is not retried.
+    loaded.run("BEGIN; INSERT INTO other SELECT generate_series(1, 20000); COMMIT")
+    assert loaded.rows("SELECT count(*) FROM joined") == [("20000",)]
+
+
+def test_repair_warns_of_a_lost_position(tmp_path):
+    (tmp_path / "rows.csv").write_text("n\n1\n")
+    server = Server(tmp_path / "data", EDDYLINE_FLUSH_INTERVAL="0s")
+    server.run(
+        f"CREATE TABLE t (n int) APPEND ONLY WITH (connector = 'file', path = '{tmp_path}/*.csv') FORMAT PLAIN ENCODE CSV"
+    )
+    server.expect("TABLE t", [("1",)])
+    damage_state(server, r"t_offsets_\d+")
+    assert "store it twice" in server.refusal("REPAIR TABLE t")[1]
+    server.run("SET allow_state_loss = on")
+    assert "has lost its position" in server.notices("REPAIR TABLE t")

@@ -145,3 +145,21 @@ def test_a_view_is_rebuilt_after_an_unused_column_was_dropped(tmp_path):
         "ALTER TABLE t ADD PRIMARY KEY (a)",
     )
     assert server.rows("TABLE v UNION ALL TABLE w") == [("1",), ("1",)]
+
+
+def test_a_notification_depends_on_what_was_read(early):
+    notify = "SELECT pg_notify('c', balance::text) FROM accounts WHERE id = 1"
+    listener, other = connect(early.url), connect(early.url)
+    listener.execute("LISTEN c")
+    transfer(early)
+    other.execute(f"BEGIN; {notify}")
+    roll_back(early.connection)
+    assert state(other, "COMMIT") == "40001"
+    until(lambda: state(other, notify), None)
+    assert next(listener.notifies(timeout=30)).payload == "100"
+
+    until(lambda: state(early.connection, "SET synchronous_commit = off"), None)
+    until(lambda: state(early.connection, "UPDATE accounts SET balance = 7"), None)
+    other.execute(notify)
+    early.restart()
+    assert early.rows("SELECT DISTINCT balance FROM accounts") == [("7",)]

@@ -118,6 +118,7 @@ impl ArbiterNode {
                 | ExecutorEvent::Write { .. }
                 | ExecutorEvent::Conditions { .. }
                 | ExecutorEvent::RowIds { .. }
+                | ExecutorEvent::StartFailed { .. }
                 | ExecutorEvent::Stalled { .. } => {}
             }
         }
@@ -174,6 +175,7 @@ fn views_follow_and_survive_a_restart() {
                 ExecutorEvent::Write { .. }
                     | ExecutorEvent::Conditions { .. }
                     | ExecutorEvent::RowIds { .. }
+                    | ExecutorEvent::StartFailed { .. }
             ) {}
             node.barrier(if round % 2 == 0 { BarrierKind::Plain } else { BarrierKind::Checkpoint })
                 .await;

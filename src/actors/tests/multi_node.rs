@@ -233,6 +233,7 @@ impl WorkerCluster {
                     | ExecutorEvent::Write { .. }
                     | ExecutorEvent::Conditions { .. }
                     | ExecutorEvent::RowIds { .. }
+                    | ExecutorEvent::StartFailed { .. }
                     | ExecutorEvent::Stalled { .. },
                 ) => {}
             }
@@ -273,6 +274,7 @@ fn spread_jobs_give_what_they_give_on_one_node() {
                     ExecutorEvent::Write { .. }
                         | ExecutorEvent::Conditions { .. }
                         | ExecutorEvent::RowIds { .. }
+                        | ExecutorEvent::StartFailed { .. }
                 )))
             ) {}
             if round % 3 == 1 {

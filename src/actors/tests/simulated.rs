@@ -307,6 +307,7 @@ impl EngineSimulation {
                 | ExecutorEvent::Write { .. }
                 | ExecutorEvent::Conditions { .. }
                 | ExecutorEvent::RowIds { .. }
+                | ExecutorEvent::StartFailed { .. }
                 | ExecutorEvent::Stalled { .. } => {}
             }
         }

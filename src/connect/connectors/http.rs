@@ -129,7 +129,7 @@ impl HttpWriter {
     }
 
     async fn post(&self, id: String, body: Vec<u8>) -> Result<SinkWriteOutcome> {
-        let seconds = clock::unix_millis() / 1000;
+        let seconds = clock::system_millis() / 1000;
         let mut request = self
             .client
             .request(reqwest::Method::POST, &self.spec.url, TIMEOUT)

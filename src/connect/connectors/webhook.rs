@@ -130,7 +130,7 @@ impl WebhookSpec {
                 let (id, seconds) = header("webhook-id")
                     .zip(header("webhook-timestamp"))
                     .ok_or_else(|| refused("header webhook-id or webhook-timestamp is missing"))?;
-                let now = clock::unix_millis() / 1000;
+                let now = clock::system_millis() / 1000;
                 if !seconds.parse::<u64>().is_ok_and(|s| s.abs_diff(now) <= MAX_AGE_SECONDS) {
                     return Err(refused("it is too old, or from the future"));
                 }

@@ -63,7 +63,7 @@ impl<T: Clone> CredentialCache<T> {
         issue: BoxFuture<'_, Result<ExpiringCredential<T>>>,
     ) -> Result<ExpiringCredential<T>> {
         let is_valid = |cached: &CachedCredential<T>| {
-            cached.current.as_ref().is_ok_and(|(_, expiry)| *expiry > clock::unix_millis())
+            cached.current.as_ref().is_ok_and(|(_, expiry)| *expiry > clock::system_millis())
         };
         let entry = {
             let mut all = self.0.lock();
@@ -90,7 +90,8 @@ impl<T: Clone> CredentialCache<T> {
         let due_ms = |cached: &CachedCredential<T>| {
             cached.renew_at_ms.min(cached.issued_at_ms.saturating_add(max_age_ms))
         };
-        if let Some(cached) = slot.as_ref().filter(|cached| clock::unix_millis() < due_ms(cached)) {
+        if let Some(cached) = slot.as_ref().filter(|cached| clock::system_millis() < due_ms(cached))
+        {
             return cached.current.clone();
         }
         let timed_out = || {
@@ -100,7 +101,7 @@ impl<T: Clone> CredentialCache<T> {
             ))
         };
         let issued = clock::timeout(ISSUE_TIMEOUT, issue).await.unwrap_or_else(|| Err(timed_out()));
-        let now = clock::unix_millis();
+        let now = clock::system_millis();
         let renew_at_ms = now
             + issued.as_ref().map_or(0, |(_, expiry)| expiry.saturating_sub(now) / 2).max(RETRY_MS);
         *entry.renewal_error.lock() = issued.as_ref().err().cloned();

@@ -229,7 +229,8 @@ pub(crate) async fn clean_up(
     transaction: Option<u64>,
     has_replaced: bool,
 ) -> Vec<Notice> {
-    if transaction.is_some() {
+    if let Some(own) = transaction {
+        let has_replaced = has_replaced && !has_staged_damage(frontend, own);
         let task = discard_staged(
             frontend,
             transaction,
@@ -245,6 +246,15 @@ pub(crate) async fn clean_up(
         super::subscriptions::release(frontend, before).await,
     ]
     .concat()
+}
+
+/// A predecessor runs until it is discarded, and a damaged one would roll its domain back.
+fn has_staged_damage(frontend: &Frontend, transaction: u64) -> bool {
+    let (catalog, snapshot) = (frontend.catalog(), frontend.serving().store().snapshot());
+    let staged = catalog.staged.iter().filter(|(_, of)| of.transaction == transaction);
+    let jobs = staged.filter_map(|(id, _)| catalog.jobs.get(&(*id).into()));
+    let mut tables = jobs.flat_map(|job| &job.graph.tables);
+    tables.any(|table| snapshot.version().damage_of(table.id).next().is_some())
 }
 
 /// Drops the staged relations of one transaction, or of all on this node, in the background.

@@ -95,7 +95,7 @@ impl RestCatalog {
             .filter_map(|(_, config)| config.as_object())
             .flatten()
             .filter(|(name, _)| name.contains("expires-at-ms"));
-        let now = clock::unix_millis();
+        let now = clock::system_millis();
         let expiry = expiries
             .filter_map(|(_, time)| time.as_str()?.parse().ok())
             .fold(now + ASSUMED_LIFETIME_MS, u64::min);
@@ -111,7 +111,7 @@ impl RestCatalog {
         parameters: &mut BTreeMap<String, String>,
     ) -> Result<()> {
         let is_vended = self.client.settings.vended_credentials;
-        if is_vended && clock::unix_millis() > self.storage.lock().renewal_ms {
+        if is_vended && clock::system_millis() > self.storage.lock().renewal_ms {
             self.load().await?;
         }
         let own = parameters.clone();

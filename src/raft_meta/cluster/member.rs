@@ -276,7 +276,7 @@ impl RpcHandler for MemberService {
                     let description = MemberDescription {
                         cluster: state.cluster,
                         store,
-                        unix_ms: clock::trusted_millis(),
+                        unix_ms: clock::unix_millis(),
                     };
                     Ok(codec::encode(&description)?.into())
                 }

@@ -60,7 +60,7 @@ impl LeaseStatus {
     /// The monotonic clock stops while a machine is suspended, so the wall clock may end it early.
     fn age(&self) -> Option<Duration> {
         let (at, at_ms) = self.requested?;
-        let by_wall_clock = Duration::from_millis(clock::unix_millis().saturating_sub(at_ms));
+        let by_wall_clock = Duration::from_millis(clock::system_millis().saturating_sub(at_ms));
         Some(at.elapsed().max(by_wall_clock)).filter(|age| *age < LEASE)
     }
 }
@@ -228,7 +228,7 @@ impl ReadLease {
         loop {
             self.wait_wanted().await;
             let number = self.begin_request();
-            let requested = (clock::now(), clock::unix_millis());
+            let requested = (clock::now(), clock::system_millis());
             let applied = *self.applied.borrow();
             send(leader, &LeaseRequest::Acquire { applied }).await?;
             let index = granted.recv().await.ok_or_else(ended)?;

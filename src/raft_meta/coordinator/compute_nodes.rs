@@ -368,6 +368,7 @@ impl BarrierCoordinator {
             ExecutorEvent::Conditions { attempt, job, epoch, advisory_locks } => {
                 self.require_locks(attempt, job, epoch, advisory_locks)
             }
+            ExecutorEvent::StartFailed { attempt, job } => self.start_failed(attempt, job),
             ExecutorEvent::RowIds { below } => self.reserve_row_ids(below),
         }
     }

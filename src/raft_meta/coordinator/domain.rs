@@ -109,6 +109,8 @@ pub(super) struct BarrierDomain {
     pub attempt: u64,
     /// Numbers of all builds whose shards may live in this domain (several after merges).
     pub attempts: BTreeSet<u64>,
+    /// The first job that could not start in this attempt.
+    pub failed_to_start: Option<JobId>,
     /// Builds that the executor has not answered.
     pub builds: u32,
     /// When the present phase started.
@@ -165,6 +167,7 @@ impl BarrierDomain {
             scope: BarrierScope::default(),
             group: GroupCommit::default(),
             attempts: BTreeSet::new(),
+            failed_to_start: None,
             builds: 0,
             since_us: 0,
             last_epoch: Epoch::ZERO,

@@ -34,6 +34,16 @@ impl BarrierCoordinator {
         }
     }
 
+    /// The error of a domain's build names no job. Without this, all would be quarantined.
+    pub(super) fn start_failed(&mut self, attempt: u64, job: JobId) {
+        let id = self.jobs.get(&job).and_then(|j| j.domain);
+        let Some(domain) = id.and_then(|id| self.domains.get_mut(&id)) else { return };
+        // A new job that cannot join a running domain fails alone.
+        if domain.attempt == attempt && !domain.is_running() {
+            domain.failed_to_start.get_or_insert(job);
+        }
+    }
+
     /// Rolls a domain back. Counts towards quarantine unless the cause is an outage, a new job or
     /// an uncommitted plan.
     pub(super) fn fail_domain(&mut self, id: DomainId, job: Option<JobId>, error: Error) {
@@ -187,6 +197,9 @@ impl BarrierCoordinator {
         for job in std::mem::take(&mut domain.dropping) {
             domain.jobs.remove(&job);
             self.forget_dropped(job);
+        }
+        if let Some((culprit, _)) = &mut domain.last_error {
+            *culprit = culprit.or(domain.failed_to_start);
         }
         let (culprit, error) =
             domain.last_error.clone().unwrap_or_else(|| (None, Error::internal("unknown failure")));

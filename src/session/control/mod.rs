@@ -5,6 +5,7 @@ pub(crate) mod advisory_locks;
 mod notify;
 
 use crate::budget::ClientMemoryAccount;
+use crate::commit_conditions::CommitConditions;
 use crate::frontend::Frontend;
 use crate::outcome::Notice;
 use crate::registry::SessionEntry;
@@ -25,6 +26,8 @@ pub(crate) struct SessionControl {
     pub(crate) entry: Arc<SessionEntry>,
     /// Is charged for the notifications of the open transaction.
     account: ClientMemoryAccount,
+    /// A notification depends on what its transaction has read.
+    conditions: Arc<CommitConditions>,
     pub(crate) state: Mutex<ControlState>,
 }
 
@@ -57,9 +60,13 @@ impl PendingAction {
 }
 
 impl SessionControl {
-    pub fn new(frontend: Frontend, entry: Arc<SessionEntry>) -> Self {
+    pub fn new(
+        frontend: Frontend,
+        entry: Arc<SessionEntry>,
+        conditions: Arc<CommitConditions>,
+    ) -> Self {
         let account = frontend.budget().account(&entry.options().user);
-        SessionControl { frontend, entry, account, state: Mutex::default() }
+        SessionControl { frontend, entry, account, conditions, state: Mutex::default() }
     }
 
     pub fn begin_statement(&self, is_in_transaction: bool, lock_timeout_ms: u64) {
@@ -72,13 +79,21 @@ impl SessionControl {
         self.state.lock().pending.len()
     }
 
-    /// ROLLBACK TO SAVEPOINT.
-    pub fn truncate(&self, pending: usize) {
+    fn truncate(&self, pending: usize) -> Vec<SharedLockGuard> {
         let ControlState { pending: all, queued, .. } = &mut *self.state.lock();
-        for undone in all.drain(pending.min(all.len())..) {
+        let undone = all.drain(pending.min(all.len())..).inspect(|undone| {
             if let PendingAction::Notify(notification, _) = undone {
-                queued.remove(&notification);
+                queued.remove(notification);
             }
+        });
+        undone.filter_map(PendingAction::into_lock).collect()
+    }
+
+    /// Undoes the actions since a savepoint, and waits until their locks are free.
+    pub async fn roll_back_to(&self, pending: usize) {
+        let locks = self.truncate(pending);
+        if !locks.is_empty() {
+            Box::pin(advisory_locks::release(&self.frontend, locks)).await;
         }
     }
 

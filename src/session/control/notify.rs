@@ -2,6 +2,7 @@
 //! meta log, which orders them.
 
 use super::{PendingAction, SessionControl};
+use crate::commit_conditions::wait_until_durable;
 use crate::frontend::Frontend;
 use eddyline_env::{clock, spawn};
 use eddyline_protocol::catalog::{CatalogChange, Notification};
@@ -114,6 +115,11 @@ impl SessionControl {
             }
             charge
         };
+        self.conditions.note_empty_write();
+        if !self.state.lock().is_in_transaction {
+            let reads = self.conditions.0.lock().reads.clone();
+            wait_until_durable(&**self.frontend.coordinator(), reads).await?;
+        }
         self.defer(PendingAction::Notify(queued, charge)).await
     }
 

@@ -8,6 +8,7 @@ use crate::internal::internal_table;
 use crate::write::locks;
 use arrow::array::BinaryArray;
 use arrow::datatypes::DataType;
+use eddyline_env::clock;
 use eddyline_protocol::Catalog;
 use eddyline_protocol::advisory::AdvisoryLock;
 use eddyline_protocol::catalog::REQUESTS_SCHEMA;
@@ -18,8 +19,11 @@ use eddyline_system::{ScalarUDF, ScalarValue};
 use eddyline_types::{Error, ErrorCause, ObjectId, Result, SqlState};
 use futures::FutureExt;
 use std::sync::Arc;
+use std::time::Duration;
 
 const TABLE: &str = "advisory_locks";
+/// How long a `try` waits for the queue to learn of a release that the log has.
+const RELEASE_LAG: Duration = Duration::from_secs(1);
 
 /// The hidden table that has a cluster's advisory locks, once one was taken.
 pub fn advisory_lock_table(catalog: &Catalog) -> Option<ObjectId> {
@@ -93,18 +97,31 @@ impl SessionControl {
         let names = BinaryArray::from_iter_values([name]);
         let target =
             if is_exclusive { LockTarget::Exclusive(&names) } else { LockTarget::Shared(&names) };
+        let lock =
+            AdvisoryLock { name: name.to_vec(), is_exclusive, node: self.frontend.node(), owner };
+        let deadline = clock::now() + RELEASE_LAG;
         if waits {
             guard.lock(home, target).await?;
-        } else if !guard.try_lock(home, target).await? {
-            return Ok(None);
+        }
+        while !waits && !guard.try_lock(home, target).await? {
+            if is_local || self.is_logged_for_another(&lock).await || clock::now() >= deadline {
+                return Ok(None);
+            }
+            clock::sleep(RELEASE_LAG / 100).await;
         }
         let mut held = HeldAdvisoryLock::new(guard);
         if is_local || self.frontend.catalog().is_upgrading() {
             return Ok(Some(held));
         }
-        let lock =
-            AdvisoryLock { name: name.to_vec(), is_exclusive, node: self.frontend.node(), owner };
         Ok(self.record_advisory_lock(&mut held, lock, waits).await?.then_some(held))
+    }
+
+    async fn is_logged_for_another(&self, lock: &AdvisoryLock) -> bool {
+        // A release does not wait until all frontends know of it.
+        self.frontend.coordinator().catch_up().await;
+        let logged = self.frontend.coordinator().advisory_locks();
+        self.frontend.catalog().is_upgrading()
+            || logged.values().any(|held| held.conflicts_with(lock))
     }
 
     fn unlock(&self, name: Vec<u8>, is_exclusive: bool) -> Result<bool> {

@@ -33,7 +33,7 @@ pub(crate) async fn run(
                 ..outcome
             })
         }
-        T::Savepoint { kind, name } => savepoint(session, *kind, name),
+        T::Savepoint { kind, name } => savepoint(session, *kind, name).await,
         T::Set(modes) => set_modes(session, *modes),
         T::SetDefaults(modes) => {
             modes.read_only.iter().try_for_each(|mode| {
@@ -123,7 +123,11 @@ async fn end(
         .with_notices(warning))
 }
 
-fn savepoint(session: &mut Session, kind: SavepointKind, name: &str) -> Result<StatementOutcome> {
+async fn savepoint(
+    session: &mut Session,
+    kind: SavepointKind,
+    name: &str,
+) -> Result<StatementOutcome> {
     let (command, tag) = match kind {
         SavepointKind::Set => ("SAVEPOINT", "SAVEPOINT"),
         SavepointKind::Release => ("RELEASE SAVEPOINT", "RELEASE"),
@@ -150,8 +154,8 @@ fn savepoint(session: &mut Session, kind: SavepointKind, name: &str) -> Result<S
             let mark = session.transaction.rollback_to(name)?;
             session.view.truncate(mark.catalog_changes);
             session.cursors.retain(|name, _| mark.cursors.contains(name));
-            session.control.truncate(mark.messages);
             session.variables.roll_back_to(mark.variables);
+            session.control.roll_back_to(mark.messages).await;
         }
     }
     Ok(done(tag))

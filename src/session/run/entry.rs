@@ -100,10 +100,14 @@ impl Session {
         })
     }
 
-    /// Commits the implicit transaction, or rolls it back if a statement failed.
+    /// Commits the implicit transaction, or rolls it back if a statement failed. A block that has
+    /// failed loses its advisory locks since the last savepoint.
     pub fn end_text(&mut self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             if !self.transaction.is_implicit() {
+                if self.transaction.has_failed() {
+                    self.control.roll_back_to(self.transaction.messages_at_savepoint()).await;
+                }
                 return Ok(());
             }
             let cancel = self.entry.continue_statement();

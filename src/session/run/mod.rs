@@ -22,6 +22,7 @@ use crate::outcome::{CommandTag, Notice, StatementOutcome};
 use crate::plan_validity::PlanDependencies;
 use crate::prepared::{BindEnvironment, ResultColumns};
 use crate::read_consistency::Access;
+use crate::sequences::ignored_cache;
 use crate::session::Session;
 use crate::statement::{PreparedStatement, ends_failure};
 use crate::write::retry::{RetryReason, Retryable, StatementStart, with_retries};
@@ -31,7 +32,7 @@ use eddyline_expr::errors::from_datafusion;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_serving::CancelToken;
 use eddyline_sql::statement::{BoundStatement, DdlStep, TransactionStatement};
-use eddyline_types::{Error, ErrorKind, Result, SqlState};
+use eddyline_types::{Error, ErrorKind, NodeId, Result, SqlState};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 
@@ -73,7 +74,10 @@ pub(crate) async fn run(
     let done = with_retries(&mut statement, cancel).await;
     let StatementRun { session, bound, .. } = statement;
     session.publish(access).await;
-    let ignored = prepared.statement.parsed().ignored_options();
+    let mut ignored = prepared.statement.parsed().ignored_options();
+    if session.frontend.node() != NodeId::default() {
+        ignored.extend(prepared.statement.parsed().sequence_cache().and_then(ignored_cache));
+    }
     if prepared.statement.parsed().recomputes_view() {
         return failures::of_verification(session, &bound, done);
     }

@@ -146,9 +146,13 @@ impl Session {
             frontend.projections().clone(),
             database,
         ));
-        let conditions = Arc::default();
+        let conditions: Arc<CommitConditions> = Arc::default();
         Ok(Session {
-            control: Arc::new(SessionControl::new(frontend.clone(), entry.clone())),
+            control: Arc::new(SessionControl::new(
+                frontend.clone(),
+                entry.clone(),
+                conditions.clone(),
+            )),
             notices: Vec::new(),
             account: frontend.budget().account(&entry.options().user),
             numbers: Session::new_sequences(&frontend, &view, &conditions),

@@ -139,6 +139,11 @@ impl SessionTransaction {
         }
     }
 
+    /// The number of pending actions that a failure leaves.
+    pub(crate) fn messages_at_savepoint(&self) -> usize {
+        self.savepoints.last().map_or(0, |savepoint| savepoint.session.messages)
+    }
+
     /// Whether a statement has failed.
     pub fn has_failed(&self) -> bool {
         self.failed.load(Ordering::Acquire)

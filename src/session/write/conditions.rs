@@ -6,7 +6,7 @@
 
 use super::request::{ChangesByTable, CommitLevel, within_commit_timeout};
 use crate::Session;
-use crate::commit_conditions::EarlyReads;
+use crate::commit_conditions::{EarlyReads, wait_until_durable};
 use eddyline_serving::CancelToken;
 use eddyline_types::{Error, ErrorKind, JobId, ObjectId, Result, SqlState};
 use std::collections::BTreeMap;
@@ -80,13 +80,11 @@ impl UnsettledReads {
 
     /// Waits until they are durable. Fails with 40001 if they were rolled back.
     pub async fn settle(self, session: &Session, cancel: &CancelToken) -> Result<()> {
-        let frontend = &session.frontend;
-        for ((job, generation), epoch) in self.0 {
-            if frontend.catalog().jobs.contains_key(&job) {
-                let committed = frontend.coordinator().wait_committed(job, generation, epoch);
-                cancel.race(Box::pin(within_commit_timeout(frontend, committed))).await?;
-            }
+        if self.is_empty() {
+            return Ok(());
         }
-        Ok(())
+        let frontend = &session.frontend;
+        let durable = wait_until_durable(&**frontend.coordinator(), self.0);
+        cancel.race(Box::pin(within_commit_timeout(frontend, durable))).await
     }
 }

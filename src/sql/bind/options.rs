@@ -124,6 +124,16 @@ impl ParsedStatement {
         ViewOptions::of(view).freshness
     }
 
+    /// The CACHE of CREATE SEQUENCE or ALTER SEQUENCE.
+    pub fn sequence_cache(&self) -> Option<i64> {
+        let StatementTree::Object(tree) = &self.tree else { return None };
+        match tree.as_ref() {
+            ObjectTree::CreateSequence { options, .. }
+            | ObjectTree::AlterSequence { options, .. } => options.cache,
+            _ => None,
+        }
+    }
+
     /// A warning for each option that the statement gives without effect. Earlier releases accepted
     /// them, so they are not refused.
     ///

@@ -39,7 +39,7 @@ impl BackupSchedule {
         let backups: Vec<(u64, String)> =
             list(&store.inner.objects).await?.into_iter().filter_map(automatic).collect();
         let resumed =
-            (backups.last().map_or_else(clock::trusted_millis, |(time, _)| *time), clock::now());
+            (backups.last().map_or_else(clock::unix_millis, |(time, _)| *time), clock::now());
         Ok(BackupSchedule {
             store,
             retention,
@@ -66,7 +66,7 @@ impl BackupSchedule {
     /// The meta log agrees with this node's clock, so backups from the future are misdated. They
     /// would pass for the newest for ever.
     pub fn distrust_future_times(&mut self) {
-        let limit_ms = clock::trusted_millis() + 2 * clock::JUMP_TOLERANCE_MS;
+        let limit_ms = clock::unix_millis() + 2 * clock::JUMP_TOLERANCE_MS;
         let future = self.backups.extract_if(.., |(time, _)| *time > limit_ms);
         self.misdated.extend(future.map(|(_, object)| object));
     }
@@ -84,9 +84,8 @@ impl BackupSchedule {
         authority.verify_ownership().await?;
         for _ in 0..ATTEMPTS {
             let (version, state) = snapshot().await?;
-            let time = clock::trusted_millis()
-                .max(self.backups.last().map_or(0, |(newest, _)| *newest))
-                + 1;
+            let time =
+                clock::unix_millis().max(self.backups.last().map_or(0, |(newest, _)| *newest)) + 1;
             let object = format!("{FOLDER}{AUTOMATIC}{time}.{:08x}", random::next_u64() as u32);
             let backup = self.store.put_backup(&object, &version, state).await?;
             // A server that was replaced meanwhile must not leave the latest backup.
@@ -112,7 +111,7 @@ impl BackupSchedule {
     /// Deletes the backups that no time within the retention needs.
     pub async fn expire(&mut self, forks: &[Arc<TimelineFork>]) -> Result<()> {
         let (resumed_ms, resumed_at) = self.resumed;
-        let mut now_ms = clock::trusted_millis();
+        let mut now_ms = clock::unix_millis();
         if resumed_at.elapsed() < self.retention {
             // A clock that is ahead at the start must not expire all earlier backups at once.
             now_ms = now_ms.min(resumed_ms + resumed_at.elapsed().as_millis() as u64);

@@ -197,7 +197,7 @@ impl BackupCopy {
             list(&self.to).await?.into_iter().partition(|backup| backup.is_automatic);
         let newest_ms =
             source.iter().rfind(|backup| backup.is_automatic).map(|backup| backup.created_ms);
-        let now_ms = clock::trusted_millis();
+        let now_ms = clock::unix_millis();
         let is_misdated = |backup: &BackupInfo| {
             newest_ms.is_some_and(|newest_ms| {
                 backup.created_ms > newest_ms.max(now_ms) + 2 * clock::JUMP_TOLERANCE_MS

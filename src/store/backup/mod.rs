@@ -311,7 +311,7 @@ impl Store {
         version: &StoreVersion,
         state: Vec<u8>,
     ) -> Result<Backup> {
-        let backup = Backup::of(version, state, clock::trusted_millis() + 1);
+        let backup = Backup::of(version, state, clock::unix_millis() + 1);
         self.inner.objects.put(object, backup.encode()?).await.map(|()| backup)
     }
 

@@ -148,7 +148,7 @@ impl FileReader {
     /// Uses the modification time, or the local clock if the store's clock is ahead.
     fn is_unchanged_for(&self, info: &ObjectInfo, time: Duration) -> bool {
         let is_old = info.modified_ms == 0
-            || u128::from(clock::unix_millis().saturating_sub(info.modified_ms))
+            || u128::from(clock::system_millis().saturating_sub(info.modified_ms))
                 >= time.as_millis();
         is_old || self.seen.get(&info.name).is_some_and(|(_, since)| since.elapsed() >= time)
     }
@@ -235,7 +235,7 @@ impl FileReader {
         });
         let listing = self.listing.wait().await??;
         self.enqueue_listing(listing);
-        self.listed_ms = clock::unix_millis();
+        self.listed_ms = clock::system_millis();
         let pause = if self.unsettled {
             self.spec.poll_interval.min(self.spec.settle.max(Duration::from_millis(1)))
         } else {

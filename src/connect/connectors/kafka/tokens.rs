@@ -105,7 +105,7 @@ impl OAuthClient {
         let request = request
             .header("content-type", "application/x-www-form-urlencoded")
             .header("accept", "application/json");
-        let asked_ms = clock::unix_millis();
+        let asked_ms = clock::system_millis();
         let response = client.send(request.body(body)).await?;
         let found = response.json();
         let Some(token) = found["access_token"].as_str().filter(|_| response.is_success()) else {
@@ -184,7 +184,7 @@ impl TokenIssuer {
             match self {
                 TokenIssuer::OAuth(client) => client.request().await,
                 TokenIssuer::Msk(identity) => {
-                    Ok(msk_token(&identity.keys().await?, &identity.region, clock::unix_millis()))
+                    Ok(msk_token(&identity.keys().await?, &identity.region, clock::system_millis()))
                 }
             }
         };

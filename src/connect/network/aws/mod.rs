@@ -117,7 +117,7 @@ impl AwsIdentity {
                 keys = self.assume(role, &keys).await?;
             }
             let expiry =
-                keys.expires_ms.unwrap_or_else(|| clock::unix_millis() + PERMANENT_KEYS_MS);
+                keys.expires_ms.unwrap_or_else(|| clock::system_millis() + PERMANENT_KEYS_MS);
             Ok((keys, expiry))
         };
         Ok(TEMPORARY_KEYS.get(format!("{self:?}"), Box::pin(issue)).await?.0)
@@ -221,7 +221,7 @@ impl AwsService {
             keys,
             &self.identity.region,
             &self.signing_name,
-            clock::unix_millis(),
+            clock::system_millis(),
         );
         let signed =
             signature.headers(&Method::POST, &self.client.url, headers, body.as_bytes())?;
