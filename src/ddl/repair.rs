@@ -11,7 +11,8 @@ use eddyline_raft_meta::MetaRequest;
 use eddyline_serving::CancelToken;
 use eddyline_session::{Notice, Session};
 use eddyline_sql::statement::{DdlStatement, DdlStep, ValidationRule};
-use eddyline_types::{Error, ObjectId, Result, SqlState};
+use eddyline_types::{Error, ObjectId, Result, SqlState, TableId};
+use std::collections::BTreeSet;
 
 /// Rebuilds a derived relation. A table keeps the rows that can be read, and what reads it is
 /// rebuilt.
@@ -103,6 +104,7 @@ async fn salvage(
     let damage = |version: &StoreVersion| {
         tables.iter().find_map(|table| version.damage_of(*table).next()).cloned()
     };
+    cancel.race(check_damage_again(session, &tables)).await?;
     let what = format!("{} \"{}\"", relation.kind().name(), relation.name);
     let Some(file) = damage(store.snapshot().version()) else {
         session.notices.push(Notice::notice(format!(
@@ -148,6 +150,21 @@ async fn salvage(
         session.notices.push(Notice::warning("01000", message));
     }
     Ok(true)
+}
+
+/// A file may have been put back, or only have seemed to be missing.
+async fn check_damage_again(session: &Session, tables: &[TableId]) -> Result<()> {
+    let store = session.frontend.serving().store();
+    let damaged = store.snapshot().version().damaged.clone();
+    let own = damaged.iter().filter(|(table, _)| tables.contains(table));
+    for file in BTreeSet::from_iter(own.map(|(_, file)| file)) {
+        if let Some(change) = store.check_damage(file).await? {
+            let coordinator = session.frontend.coordinator();
+            coordinator.change_catalog(change.into()).await?;
+            store.wait_for(coordinator.store_version()).await;
+        }
+    }
+    Ok(())
 }
 
 fn has_damaged_offsets(job: &Job, version: &StoreVersion) -> bool {

@@ -7,7 +7,7 @@ use crate::simulation;
 use parking_lot::Mutex;
 use std::future::Future;
 use std::sync::LazyLock;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 pub use crate::clock_guard::JUMP_TOLERANCE_MS;
@@ -81,12 +81,21 @@ pub fn unix_millis() -> u64 {
     unix_micros() / 1000
 }
 
+static LATEST_MICROS: AtomicU64 = AtomicU64::new(0);
+
+/// [`unix_micros`], except that only [`accept_jump`] lets it go back.
+pub fn rising_micros() -> u64 {
+    let now = unix_micros();
+    LATEST_MICROS.fetch_max(now, Ordering::Relaxed).max(now)
+}
+
 /// Follows the wall clock from now on, also if it has just jumped.
 pub fn accept_jump() {
     with_guard(|guard| {
         *guard = ClockGuard::default();
         STEADY_OFFSET_MS.store(i64::MIN, Ordering::Relaxed);
     });
+    LATEST_MICROS.store(0, Ordering::Relaxed);
 }
 
 fn with_guard<T>(work: impl FnOnce(&mut ClockGuard) -> T) -> T {

@@ -8,7 +8,6 @@ use datafusion::logical_expr::{
 };
 use eddyline_env::clock;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The function's name.
 pub const PROCTIME: &str = "proctime";
@@ -39,9 +38,7 @@ impl ScalarUDFImpl for ProcessingTime {
     }
 
     fn invoke_with_args(&self, _: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        static LATEST: AtomicU64 = AtomicU64::new(0);
-        let now = clock::unix_micros();
-        let now = LATEST.fetch_max(now, Ordering::Relaxed).max(now);
+        let now = clock::rising_micros();
         Ok(ColumnarValue::Scalar(ScalarValue::TimestampMicrosecond(
             Some(now as i64),
             Some("UTC".into()),

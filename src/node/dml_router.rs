@@ -152,9 +152,16 @@ impl RetryDeadline {
     }
 
     /// Sleeps before the next attempt, or fails after the deadline.
-    async fn pause(&self) -> Result<()> {
+    /// `tried`: the node at which meta has placed the table.
+    async fn pause(&self, tried: Option<NodeId>) -> Result<()> {
         if clock::now() >= self.deadline {
-            return Err(table_not_running());
+            let error = table_not_running();
+            return Err(match tried {
+                Some(node) => error.with_detail(format!(
+                    "Node {node} has the table, but does not accept it or cannot be reached from this node."
+                )),
+                None => error,
+            });
         }
         clock::sleep(RETRY_INTERVAL).await;
         Ok(())
@@ -178,8 +185,8 @@ impl DmlSink for DmlRouter {
                 {
                     return written;
                 }
-                self.inner.known.lock().remove(&job);
-                deadline.pause().await?;
+                let tried = self.inner.known.lock().remove(&job);
+                deadline.pause(tried.map(|(node, _)| node)).await?;
             }
         })
     }
@@ -249,8 +256,8 @@ impl RemoteLockClient {
                 }
             }
             // No lock was held yet, so retrying at the table's new location is safe.
-            self.queues.inner.known.lock().remove(&job);
-            deadline.pause().await?;
+            let tried = self.queues.inner.known.lock().remove(&job);
+            deadline.pause(tried.map(|(node, _)| node)).await?;
         };
         self.is_holding |= locked.is_locked;
         self.queues.inner.store.wait_for(locked.version).await;
@@ -276,8 +283,8 @@ impl RemoteLockClient {
         while self.stream.is_none() {
             self.stream = self.open(job).await?;
             if self.stream.is_none() {
-                self.queues.inner.known.lock().remove(&job);
-                deadline.pause().await?;
+                let tried = self.queues.inner.known.lock().remove(&job);
+                deadline.pause(tried.map(|(node, _)| node)).await?;
             }
         }
         let request = codec::encode(&RemoteLockRequest::Write { others: others.clone() })?;

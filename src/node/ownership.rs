@@ -23,6 +23,7 @@ use tokio::sync::watch;
 
 /// The folder of starts: an object with the number of the owner's newest one.
 const STARTS_FOLDER: &str = "starts/";
+const POINTER_FOLDER: &str = "latest/";
 /// In a data directory that was refused as an old copy: the number of that start.
 const REFUSED_START: &str = "refused-start";
 /// Interval between ownership checks and between retries.
@@ -34,12 +35,46 @@ fn object(folder: &str, number: u64) -> String {
     format!("{folder}{number:016x}")
 }
 
+/// The object that repeats the number last written to a folder.
+fn pointer(folder: &str) -> String {
+    format!("{POINTER_FOLDER}{}", folder.trim_end_matches('/'))
+}
+
+fn parse_number(text: &str) -> Option<u64> {
+    u64::from_str_radix(text, 16).ok()
+}
+
+async fn pointed_number(objects: &ObjectStorage, folder: &str) -> Result<Option<u64>> {
+    if objects.stat(&pointer(folder)).await?.is_none() {
+        return Ok(None);
+    }
+    Ok(str::from_utf8(&objects.get(&pointer(folder)).await?).ok().and_then(parse_number))
+}
+
+/// The numbers in a folder. The last one written is found even if the listing omits it.
 pub(super) async fn numbers(objects: &ObjectStorage, folder: &str) -> Result<Vec<u64>> {
-    let listed = objects.list(folder).await?;
-    Ok(listed
-        .iter()
-        .filter_map(|o| u64::from_str_radix(o.name.strip_prefix(folder)?, 16).ok())
-        .collect())
+    let (listed, pointed) =
+        futures::try_join!(objects.list(folder), pointed_number(objects, folder))?;
+    let mut numbers =
+        Vec::from_iter(listed.iter().filter_map(|o| parse_number(o.name.strip_prefix(folder)?)));
+    if let Some(number) = pointed.filter(|number| !numbers.contains(number))
+        && objects.stat(&object(folder, number)).await?.is_some()
+    {
+        numbers.push(number);
+    }
+    Ok(numbers)
+}
+
+async fn point_to(objects: &ObjectStorage, folder: &str, number: u64) -> Result<()> {
+    objects.put(&pointer(folder), format!("{number:016x}").into()).await
+}
+
+/// Adds the pointer to a mark of an earlier release.
+pub(super) async fn point_to_mark(objects: &ObjectStorage, owner: u64) -> Result<()> {
+    match objects.stat(&pointer(OWNER_FOLDER)).await? {
+        Some(_) => Ok(()),
+        None => point_to(objects, OWNER_FOLDER, owner).await,
+    }
 }
 
 /// Writes `number`, then deletes `earlier`. Those are listed before the write, so a delayed caller
@@ -51,6 +86,7 @@ pub(super) async fn replace(
     earlier: &[u64],
 ) -> Result<()> {
     objects.put(&object(folder, number), format!("{number:016x}").into()).await?;
+    point_to(objects, folder, number).await?;
     for other in earlier.iter().filter(|other| **other != number) {
         objects.delete(&object(folder, *other)).await?;
     }
@@ -99,6 +135,7 @@ pub(super) async fn mark(objects: &ObjectStorage, owner: u64, predecessors: &[u6
         return Ok(());
     }
     objects.delete(&object(OWNER_FOLDER, owner)).await?;
+    objects.delete(&pointer(OWNER_FOLDER)).await?;
     Err(refused("another database was created in this object store at the same time"))
 }
 

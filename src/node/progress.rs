@@ -6,7 +6,7 @@
 //! directory also has a file that tells whether it was copied while in use.
 
 use super::identity::stored_node;
-use super::ownership::{numbers, replace};
+use super::ownership::{numbers, point_to_mark, replace};
 use super::preflight::refused;
 use crate::config::Config;
 use eddyline_env::clock;
@@ -118,7 +118,10 @@ impl ProgressRecorder {
         let folder = folder(state.cluster, self.node);
         let earlier = match recorded.take() {
             Some(earlier) => earlier,
-            None => numbers(&self.objects, &folder).await?,
+            None => {
+                point_to_mark(&self.objects, state.cluster).await?;
+                numbers(&self.objects, &folder).await?
+            }
         };
         // A member that has restarted applies its log again.
         if earlier.iter().all(|number| *number <= state.commands) {

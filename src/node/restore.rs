@@ -19,6 +19,7 @@ use eddyline_raft_meta::state::MetaState;
 use eddyline_raft_meta::store_record::StoreRecord;
 use eddyline_store::{Store, StoreConfig, backup};
 use eddyline_types::{Error, ErrorKind, ObjectId, Result, SqlState};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Well above the number of starts that the previous owner may be about to record.
@@ -137,11 +138,17 @@ pub(super) async fn restore(
     let fork = with_retries(|| fork_of(objects, &state, backup_ms)).await?;
     Arc::make_mut(&mut state.catalog).forks.push(Arc::new(fork));
     let listed = with_retries(|| backup::list(objects)).await?;
-    let backups = listed
+    let mut backups: BTreeSet<String> = listed
         .into_iter()
         .filter(|backup| !backup.is_automatic)
         .map(|backup| backup.name)
         .collect();
+    // The listing may omit what the backup's log knows.
+    for name in &state.store.backups - &backups {
+        if with_retries(|| backup::exists(objects, &name)).await? {
+            backups.insert(name);
+        }
+    }
     // The database that the copy is of may still be running.
     let origin = if config.restore_url.is_some() { 0 } else { state.origin() };
     state.store = StoreRecord { name: config.store_name(), backups, origin };

@@ -377,9 +377,14 @@ impl ObjectStorage {
         )
         .await;
         self.delete(&name).await?;
-        if read? != bytes || !listed?.iter().any(|o| o.name == name) {
+        if read? != bytes {
             return Err(Error::corruption(
                 "the object store returned different data than was written",
+            ));
+        }
+        if !listed?.iter().any(|o| o.name == name) {
+            return Err(Error::corruption(
+                "the object store does not list an object that was written",
             ));
         }
         Ok(())

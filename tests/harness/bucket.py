@@ -101,6 +101,8 @@ class Bucket(http.server.ThreadingHTTPServer):
         self.url = f"s3://bucket?region=us-east-1&endpoint=http://127.0.0.1:{self.server_port}&access_key_id=key&secret_access_key=secret"
         self.has_latency, self.is_down = has_latency, False
         self.denied, self.key_id = set(), None
+        # The prefixes of the keys that listings omit.
+        self.unlisted = ()
         self.objects, self.uploads, self.requests = {}, {}, []
         self.has_conditional_writes = self.has_batch_deletes = True
         self.quota, self.throttle_status, self.admitted = None, 429, collections.deque()
@@ -239,7 +241,7 @@ class Bucket(http.server.ThreadingHTTPServer):
         )
         entries = {}
         for key, (data, modified) in self.objects.items():
-            if not key.startswith(prefix):
+            if not key.startswith(prefix) or key.startswith(self.unlisted):
                 continue
             if query.get("delimiter") and (end := key.find("/", len(prefix)) + 1):
                 entries[key[:end]] = element("CommonPrefixes", Prefix=key[:end])

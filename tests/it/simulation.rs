@@ -276,7 +276,7 @@ fn seeds(default_count: u64) -> std::ops::Range<u64> {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "needs a release build")]
 fn a_cluster_keeps_its_invariants_under_faults() {
-    let seeds = seeds(if nightly() { 300 } else { SEEDS });
+    let seeds = seeds(if nightly() { 2000 } else { SEEDS });
     for seed in seeds.clone() {
         let history = run(seed, world);
         if seeds.end - seeds.start == 1 {

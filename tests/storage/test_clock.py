@@ -105,6 +105,24 @@ def test_a_jump_that_was_accepted_can_be_undone(tmp_path):
     assert server.rows("SELECT count(*) FROM recent") == [("10",)]
 
 
+@pytest.mark.cluster_full
+def test_processing_time_returns_with_a_reset(tmp_path):
+    clock = Clock(tmp_path / "clock")
+    server = Server(tmp_path / "data", **clock.variables)
+    server.run("CREATE TABLE t (n int, at timestamptz AS proctime())")
+    for n, offset in enumerate([DAY, 0]):
+        clock.set(offset)
+        server.run("ALTER SYSTEM RESET CLOCK")
+        near = "at BETWEEN now() - interval '1 hour' AND now() + interval '1 hour'"
+        until(
+            lambda n=n, near=near: (
+                server.run(f"INSERT INTO t VALUES ({n})")
+                or server.rows(f"SELECT DISTINCT n FROM t WHERE {near}")
+            ),
+            [(str(n),)],
+        )
+
+
 def test_a_reset_leaves_nothing_in_the_future_without_a_word(tmp_path):
     clock = Clock(tmp_path / "clock", DAY)
     store = {"EDDYLINE_STORE_URL": str(tmp_path / "store")}

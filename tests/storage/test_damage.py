@@ -236,3 +236,12 @@ def test_repair_warns_of_a_lost_position(tmp_path):
     assert "store it twice" in server.refusal("REPAIR TABLE t")[1]
     server.run("SET allow_state_loss = on")
     assert "has lost its position" in server.notices("REPAIR TABLE t")
+
+
+def test_repair_loses_nothing_of_a_file_that_was_put_back(loaded):
+    file, whole = damage(loaded)
+    assert loaded.rows("VERIFY STORE")
+    loaded.expect(health("t"), [("failed", "damaged")])
+    file.write_bytes(whole)
+    assert "no known damage" in loaded.notices("REPAIR TABLE t")
+    assert loaded.rows("SELECT count(padding) FROM t") == [(str(ROWS),)]

@@ -5,11 +5,13 @@ import time
 
 import pytest
 
-from harness import Cluster, Server, connect, texts, until
+from harness import IS_CLUSTER, Cluster, Server, connect, texts, until
 from harness.bucket import failure
 from harness.nodes import refusal
 
 TABLE = "CREATE TABLE t (n int PRIMARY KEY)"
+# Longer than garbage collection needs for its first pass.
+GARBAGE_SECONDS = 20
 MEMBERS = ["server-0", "server-1", "server-2"]
 
 
@@ -123,3 +125,72 @@ def test_a_backup_that_seems_to_be_missing_keeps_its_files(tmp_path, bucket, is_
     server.run("ALTER SYSTEM DROP BACKUP 'kept'")
     bucket.objects.pop("backups/kept", None)
     until(lambda: needed <= set(bucket.objects), False)
+
+
+@pytest.mark.skipif(IS_CLUSTER, reason="it starts standalone servers")
+def test_a_listing_that_omits_the_marks_admits_no_other_directory(tmp_path, bucket):
+    store = {"EDDYLINE_STORE_URL": bucket.url}
+    server = Server(tmp_path / "data", **store)
+    stop(server)
+    shutil.copytree(tmp_path / "data", tmp_path / "copy")
+    server.start(**store)
+    server.run(TABLE, "INSERT INTO t VALUES (1)")
+    stop(server)
+    bucket.unlisted = ("cluster/", "starts/", "progress/", "sst/", "backups/")
+    assert "old copy" in refusal(["--data-dir", tmp_path / "copy"], **store)
+    assert "another database" in refusal(["--data-dir", tmp_path / "empty"], **store)
+    server.start(**store)
+    assert server.rows("TABLE t") == [("1",)]
+
+
+@pytest.mark.full
+def test_a_restore_keeps_a_backup_that_the_listing_omits(tmp_path, bucket):
+    store = {"EDDYLINE_STORE_URL": bucket.url, "EDDYLINE_BACKUP_RETENTION": "0s"}
+    server = Server(tmp_path / "data", **store)
+    server.run(TABLE, "INSERT INTO t VALUES (1)", "VACUUM FULL")
+    server.run("ALTER SYSTEM BACKUP 'kept'")
+    needed = {key for key in list(bucket.objects) if key.startswith("sst/")}
+    server.run("DELETE FROM t", "INSERT INTO t VALUES (2)", "VACUUM FULL")
+    server.run("ALTER SYSTEM BACKUP 'later'")
+    server.kill()
+    bucket.unlisted = ("backups/kept",)
+    restored = Server(tmp_path / "new", EDDYLINE_RESTORE="later", **store)
+    restored.run("DELETE FROM t", "VACUUM FULL")
+    time.sleep(GARBAGE_SECONDS)
+    assert needed <= set(bucket.objects)
+
+
+@pytest.mark.parametrize("is_folder_deleted", [False, True])
+def test_a_file_sink_replaces_no_file_after_a_restore(
+    tmp_path, bucket, is_folder_deleted
+):
+    def files():
+        objects = dict(bucket.objects).items()
+        return {key: value[0] for key, value in objects if "_eddyline" not in key}
+
+    store = {"EDDYLINE_STORE_URL": str(tmp_path / "store")}
+    server = Server(tmp_path / "data", **store)
+    path = bucket.url.replace("?", "/out/?")
+    options = f"connector = 'file', path = '{path}', rollover_seconds = 1"
+    server.run(
+        "CREATE TABLE t (n int) APPEND ONLY",
+        f"CREATE SINK s FROM t WITH ({options}) FORMAT PLAIN ENCODE JSON",
+        "INSERT INTO t VALUES (1)",
+        "ALTER SYSTEM BACKUP 'b'",
+    )
+    until(files, bool)
+    server.run("INSERT INTO t VALUES (2)")
+    published = until(files, lambda found: len(found) == 2)
+    server.kill()
+    if is_folder_deleted:
+        for key in set(bucket.objects) - set(published):
+            del bucket.objects[key]
+    else:
+        bucket.unlisted = ("",)
+    restored = Server(tmp_path / "new", EDDYLINE_RESTORE="b", **store)
+    restored.run("INSERT INTO t VALUES (3)")
+    restored.expect(
+        "SELECT last_error FROM eddy_catalog.sinks",
+        lambda rows: "holds other rows" in str(rows) or "omits its" in str(rows),
+    )
+    assert files() == published

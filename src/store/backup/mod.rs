@@ -139,6 +139,11 @@ pub async fn save(
     objects.put(&object(name)?, backup.encode()?).await
 }
 
+/// Whether a named backup is there, whatever a listing says.
+pub async fn exists(objects: &ObjectStorage, name: &str) -> Result<bool> {
+    Ok(objects.stat(&object(name)?).await?.is_some())
+}
+
 /// All backups, oldest first.
 pub async fn list(objects: &ObjectStorage) -> Result<Vec<BackupInfo>> {
     let info = |object: eddyline_objects::ObjectInfo| {

@@ -50,10 +50,20 @@ pub(crate) struct FileSinkWriter {
     repeated: Option<(BatchManifest, bool)>,
     /// The store refuses deletes. Every manifest then stays, and fences without a listing.
     keeps_manifests: bool,
+    /// No manifest was listed, which does not prove that the folder has no files of this sink.
+    seems_new: bool,
 }
 
 fn fenced_error() -> Error {
     Error::unavailable("the sink writer was fenced by another writer")
+}
+
+fn diverged() -> SinkWriteOutcome {
+    let error = Error::user(
+        SqlState::NOT_IN_PREREQUISITE_STATE,
+        "the folder holds other rows of this sink, as after a restore",
+    );
+    SinkWriteOutcome::Stopped(error.with_hint("Drop the sink, and create it with another path."))
 }
 
 impl FileSinkWriter {
@@ -66,6 +76,7 @@ impl FileSinkWriter {
             writers: opening.resources.writers,
             repeated: None,
             keeps_manifests: false,
+            seems_new: false,
         })
     }
 
@@ -101,8 +112,38 @@ impl FileSinkWriter {
         }
         // Old manifests are deleted, so one can be created again by a writer that is far behind.
         let mut others = self.list().await?;
-        others.retain(|other| *other != name);
+        if others.extract_if(.., |other| *other == name).count() == 0 {
+            return Err(Error::unavailable("the listing of the sink's folder omits its manifest"));
+        }
         if others.iter().any(|other| *other > name) { Err(fenced_error()) } else { Ok(others) }
+    }
+
+    fn file_name(&self, manifest: &BatchManifest, folder: &str) -> String {
+        let created = chrono::DateTime::from_timestamp_millis(manifest.created_ms);
+        let prefix = created.unwrap_or_default().format(&self.spec.prefix);
+        // A batch without a manifest may be repeated with other rows.
+        let attempt = if self.spec.exactly_once {
+            String::new()
+        } else {
+            format!("-{:x}", manifest.created_ms)
+        };
+        let extension = self.spec.output.extension();
+        format!("{prefix}{folder}{}-{:020}{attempt}.{extension}", self.name, manifest.start)
+    }
+
+    /// Whether one of a new batch's files exists although no manifest does.
+    async fn has_unclaimed_file(
+        &self,
+        manifest: &BatchManifest,
+        folders: &BTreeMap<String, Vec<u32>>,
+    ) -> Result<bool> {
+        for folder in folders.keys() {
+            if self.objects.stat(&self.file_name(manifest, folder)).await?.is_some() {
+                // An earlier writer may have written it since the position was read.
+                return if self.list().await?.is_empty() { Ok(true) } else { Err(fenced_error()) };
+            }
+        }
+        Ok(false)
     }
 
     async fn put_files(
@@ -116,23 +157,8 @@ impl FileSinkWriter {
             !self.spec.levels.iter().any(|level| level.column == *column && level.dropped.is_none())
         };
         let rows = rows.project(&(0..rows.num_columns()).filter(is_stored).collect::<Vec<_>>())?;
-        let prefix = chrono::DateTime::from_timestamp_millis(manifest.created_ms)
-            .unwrap_or_default()
-            .format(&self.spec.prefix)
-            .to_string();
         let put = |(folder, picks): (String, Vec<u32>)| {
-            // A batch without a manifest may be repeated with other rows.
-            let attempt = if self.spec.exactly_once {
-                String::new()
-            } else {
-                format!("-{:x}", manifest.created_ms)
-            };
-            let name = format!(
-                "{prefix}{folder}{}-{:020}{attempt}.{}",
-                self.name,
-                manifest.start,
-                self.spec.output.extension()
-            );
+            let name = self.file_name(manifest, &folder);
             let (rows, output, objects) = (rows.clone(), self.spec.output, self.objects.clone());
             async move {
                 if is_repeated && objects.stat(&name).await?.is_some() {
@@ -175,6 +201,7 @@ impl SinkWriter for FileSinkWriter {
         }
         let names = self.list().await?;
         let Some(newest) = names.iter().rfind(|name| !name.ends_with(DONE)) else {
+            self.seems_new = true;
             return Ok(Some(first));
         };
         if self.objects.stat(newest).await?.is_some_and(|info| info.size_bytes > MAX_WHOLE_BYTES) {
@@ -209,13 +236,7 @@ impl SinkWriter for FileSinkWriter {
                 if (manifest.start, manifest.end, manifest.digest)
                     != (start, changes.end, digest) =>
             {
-                let error = Error::user(
-                    SqlState::NOT_IN_PREREQUISITE_STATE,
-                    "the folder holds other rows of this sink, as after a restore",
-                );
-                return Ok(SinkWriteOutcome::Stopped(
-                    error.with_hint("Drop the sink, and create it with another path."),
-                ));
+                return Ok(diverged());
             }
             Some((_, true)) => {
                 self.repeated = None;
@@ -255,6 +276,10 @@ impl SinkWriter for FileSinkWriter {
                 .await
                 .map(|()| SinkWriteOutcome::All);
         }
+        if self.seems_new && self.has_unclaimed_file(&new, &folders).await? {
+            return Ok(diverged());
+        }
+        self.seems_new = false;
         let older = if repeated.is_some() { Vec::new() } else { self.claim(&new).await? };
         self.put_files(
             repeated.as_ref().unwrap_or(&new),
