@@ -44,6 +44,8 @@ struct LockTableState {
     /// Each holder with its mode and acquisition count.
     holders: HashMap<LockTag, Vec<(LockOwner, bool, usize)>>,
     waits: BTreeMap<LockOwner, LockClaim>,
+    /// The waiters in the order of their arrival.
+    queue: Vec<LockOwner>,
     /// Each waiter's signal, with the owner that it waits for. A release wakes only that owner's
     /// waiters.
     wakers: BTreeMap<LockOwner, (LockOwner, Arc<Notify>)>,
@@ -95,8 +97,8 @@ impl LockTableState {
             .for_each(|(_, waker)| waker.notify_one());
     }
 
-    /// The owners that block a claim. A new shared claim on a named lock also queues behind
-    /// exclusive waiters, and a row behind waiting loads, which would otherwise starve.
+    /// The owners that block a claim. A new claim on a named lock also queues behind exclusive
+    /// waiters, and a row behind waiting loads, which would otherwise starve.
     fn blockers(&self, owner: LockOwner, (lockable, is_exclusive): &LockClaim) -> Vec<LockOwner> {
         if matches!(lockable.1, LockResource::Load(_)) {
             return self.row_holders(lockable).filter(|holder| !is_own(*holder, owner)).collect();
@@ -106,14 +108,15 @@ impl LockTableState {
             .iter()
             .filter(|(holder, mode, _)| !is_own(*holder, owner) && (*mode || *is_exclusive));
         let mut blockers: Vec<LockOwner> = conflicting.map(|(holder, ..)| *holder).collect();
-        if !is_exclusive
-            && matches!(lockable.1, LockResource::Named(_))
+        if matches!(lockable.1, LockResource::Named(_))
             && holders.iter().all(|(holder, ..)| !is_own(*holder, owner))
         {
-            let is_ahead = |(other, claim): &(&LockOwner, &LockClaim)| {
-                **other != owner && claim.1 && claim.0 == *lockable
+            let is_exclusive_waiter = |other: &&LockOwner| {
+                **other != owner
+                    && self.waits.get(other).is_some_and(|claim| claim.1 && claim.0 == *lockable)
             };
-            blockers.extend(self.waits.iter().filter(is_ahead).map(|(other, _)| *other));
+            let ahead = self.queue.iter().take_while(|other| !is_exclusive || **other != owner);
+            blockers.extend(ahead.filter(is_exclusive_waiter));
         }
         blockers.extend(
             self.loads
@@ -159,10 +162,14 @@ impl LockTableState {
     /// Records a wait, unless it closes a cycle.
     fn wait(&mut self, owner: LockOwner, claim: &LockClaim) -> Result<()> {
         self.waits.insert(owner, claim.clone());
+        if !self.queue.contains(&owner) {
+            self.queue.push(owner);
+        }
         let (mut open, mut seen) = (self.blockers(owner, claim), BTreeSet::new());
         while let Some(other) = open.pop() {
             if other == owner {
                 self.waits.remove(&owner);
+                self.queue.retain(|waiter| *waiter != owner);
                 self.wake_waiters_of(owner);
                 let message = "deadlock detected: transactions wait for each other's locks";
                 return Err(Error::new(ErrorKind::Conflict, SqlState("40P01"), message)
@@ -222,6 +229,7 @@ impl Drop for LockWaitGuard<'_> {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
         state.wakers.remove(&self.1);
+        state.queue.retain(|waiter| *waiter != self.1);
         // Claims may be queued behind one that was given up.
         if state.waits.remove(&self.1).is_some() {
             state.wake_waiters_of(self.1);
@@ -386,6 +394,27 @@ mod tests {
         drop(b);
         let state = locks.state.lock();
         assert!(state.holders.is_empty() && state.waits.is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_named_lock_is_granted_in_the_order_of_arrival() {
+        let (locks, names) = (RowLocks::default(), keys(&[b"x"]));
+        let mut first = locks.none(1);
+        assert!(first.try_lock(TABLE, LockTarget::Exclusive(&names)));
+        let granted = Arc::new(Mutex::new(Vec::new()));
+        let mut waiters = Vec::new();
+        for owner in [4, 2, 3] {
+            let (mut guard, names, granted) = (locks.none(owner), names.clone(), granted.clone());
+            waiters.push(spawn::task("waiter", async move {
+                guard.lock(TABLE, LockTarget::Exclusive(&names)).await.unwrap();
+                granted.lock().push(owner);
+            }));
+            tokio::task::yield_now().await;
+        }
+        drop(first);
+        assert!(!locks.none(1).try_lock(TABLE, LockTarget::Exclusive(&names)), "it must queue");
+        futures::future::try_join_all(waiters).await.unwrap();
+        assert_eq!(*granted.lock(), [4, 2, 3]);
     }
 
     #[test]
