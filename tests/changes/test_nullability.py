@@ -27,6 +27,4 @@ def test_the_old_reader_survives_the_first_null(server, reader):
         "CREATE OR REPLACE MATERIALIZED VIEW m AS SELECT id, nullif(v, 3) AS v FROM t"
     )
     assert server.rows("SELECT id FROM d WHERE v IS NULL") == [("3",)]
-    assert server.rows("SELECT DISTINCT status FROM eddy_catalog.jobs") == [
-        ("running",)
-    ]
+    server.expect("SELECT DISTINCT status FROM eddy_catalog.jobs", [("running",)])

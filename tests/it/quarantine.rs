@@ -149,10 +149,8 @@ async fn a_failing_backfill_fails_only_its_create() {
     run(&client, table).await;
     assert!(refused(&client, views).await.1.contains("actors_operator"));
     run(&client, "INSERT INTO t VALUES (100, 0)").await;
-    assert_eq!(
-        rows(&client, "SELECT name, status FROM eddy_catalog.jobs").await,
-        [["t", "running"]]
-    );
+    until(&client, "SELECT name, status FROM eddy_catalog.jobs", |rows| rows == [["t", "running"]])
+        .await;
     assert!(
         crate::harness::http::request(&server, "GET", "/metrics", None)
             .1

@@ -29,7 +29,7 @@ async fn a_source_resumes_at_its_offset() {
 
     run(&client, "ALTER TABLE strict SET on_error = 'record'; RECOVER").await;
     until(&client, "SELECT id FROM strict ORDER BY id", |rows| rows == [["1"], ["3"]]).await;
-    assert_eq!(rows(&client, jobs).await, [["running"], ["running"]]);
+    until(&client, jobs, |rows| rows == [["running"], ["running"]]).await;
     run(&client, "RECOVER").await;
     run(&client, "CREATE USER guest").await;
     run(&client, "SET ROLE guest").await;
