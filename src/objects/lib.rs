@@ -36,7 +36,7 @@ pub use url::{check_store_host, install_tls, url_options};
 
 use bytes::Bytes;
 use eddyline_env::{failpoint, simulation, spawn};
-use eddyline_types::{Error, Result};
+use eddyline_types::{Error, ErrorCause, Result};
 use faults::{FaultInjector, RequestFault, failed};
 use futures::FutureExt;
 use futures::future::try_join_all;
@@ -295,10 +295,26 @@ impl ObjectStorage {
             Ok(metadata) if metadata.is_file() => Ok(Some(info(name, &metadata))),
             Ok(_) => Ok(None),
             Err(e) if e.kind() == opendal::ErrorKind::NotFound => Ok(None),
-            Err(e) => Err(failure::map("stat", name, e)),
+            Err(e) => Err(self.explain_failed_stat(name, e).await),
         };
         observe("stat", 0, &result);
         result
+    }
+
+    /// The response to a HEAD request has no body, so a GET is needed to learn why it was rejected.
+    async fn explain_failed_stat(&self, name: &str, error: opendal::Error) -> Error {
+        let kind = error.kind();
+        let error = failure::map("stat", name, error);
+        if !error.is_caused_by(ErrorCause::RequestRejected) {
+            return error;
+        }
+        match self.operator.read_with(name).range(0..1).await {
+            Err(explained) if explained.kind() == kind => {
+                let explained = failure::map("stat", name, explained);
+                if explained.is_caused_by(ErrorCause::RequestRejected) { explained } else { error }
+            }
+            _ => error,
+        }
     }
 
     /// All objects whose name starts with `prefix` (a folder with a trailing slash, or empty for
