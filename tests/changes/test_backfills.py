@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from harness import Server
+from harness import Server, until
 
 pytestmark = pytest.mark.cluster_full
 
@@ -24,23 +24,23 @@ def counter(server, name):
 def test_a_backfill_resumes_after_kills(server):
     server.run(
         TABLE,
-        SLOWLY % 3000,
+        SLOWLY % 1000,
         "CREATE MATERIALIZED VIEW v AS SELECT count(*), sum(id) FROM t",
     )
     assert "still being created" in server.refusal("SELECT * FROM v")[1]
     read = 0
     for _ in range(5):
-        server.expect(
-            "FLUSH",
-            lambda _: counter(server, "eddyline_backfill_rows_total") > ROWS / 10,
+        # Only the rows that are read after the FLUSH may be read again.
+        read += until(
+            lambda: counter(server, "eddyline_backfill_rows_total"),
+            lambda rows: rows > ROWS / 20,
         )
-        read += counter(server, "eddyline_backfill_rows_total")
+        server.run("FLUSH")
         server.restart()
     server.run("ALTER MATERIALIZED VIEW v SET backfill_rate_limit = DEFAULT", "WAIT")
     assert server.rows("SELECT * FROM v") == [(str(ROWS), str(ROWS * (ROWS + 1) // 2))]
     read += counter(server, "eddyline_backfill_rows_total")
-    print(f"read {read} of {ROWS} rows")
-    assert read < ROWS * 1.25
+    assert read <= ROWS
 
 
 def test_a_replacement_in_the_background_survives_a_kill(server):
