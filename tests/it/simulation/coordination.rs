@@ -57,11 +57,20 @@ impl SimulatedClient<'_> {
         }
     }
 
-    /// Loads a table without a key, faster than epochs advance while the clock is behind.
+    /// Loads a table without a key, faster than epochs advance while the clock is behind. Adding a
+    /// column restarts the table's job, which must not give out its row IDs again.
     pub async fn load_rows(&mut self) {
-        let mut loaded = 0;
+        let (mut loaded, mut round) = (0, 0);
         while self.goes_on() {
             clock::sleep(THINKING * 4).await;
+            round += 1;
+            if round % 4 == 0 {
+                let add =
+                    format!("ALTER TABLE loads ADD COLUMN c{} int", super::elapsed().as_millis());
+                if let Err(error) = self.query(&add).await {
+                    self.failed("adds a column", &error);
+                }
+            }
             let load = format!(
                 "INSERT INTO loads SELECT '{}' FROM generate_series(1, {LOAD_ROWS})",
                 self.name
