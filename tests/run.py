@@ -15,6 +15,7 @@ import argparse
 import os
 import subprocess
 import sys
+import tempfile
 import time
 from pathlib import Path
 
@@ -128,16 +129,18 @@ def absolute(argument: str) -> str:
 
 def run_tests(phases: list[str], binary: Path, tier: str, arguments: list[str]) -> int:
     statuses = []
-    for phase in phases:
-        print(f"pytest, {phase}", flush=True)
-        start = time.monotonic()
-        status = run_phase(
-            phase, binary, tier, [absolute(argument) for argument in arguments]
-        )
-        print(f"pytest, {phase}: {time.monotonic() - start:.0f} s", flush=True)
-        # The caller's selection may leave some phases empty, but not all.
-        if status != NO_TESTS_COLLECTED or not arguments:
-            statuses.append(status)
+    with tempfile.NamedTemporaryFile("r") as failures:
+        options = [f"--failures={failures.name}", *map(absolute, arguments)]
+        for phase in phases:
+            print(f"pytest, {phase}", flush=True)
+            start = time.monotonic()
+            status = run_phase(phase, binary, tier, options)
+            print(f"pytest, {phase}: {time.monotonic() - start:.0f} s", flush=True)
+            # The caller's selection may leave some phases empty, but not all.
+            if status != NO_TESTS_COLLECTED or not arguments:
+                statuses.append(status)
+        if summary := failures.read():
+            print(f"\nFailures of all phases:\n{summary}", end="", flush=True)
     return int(any(statuses)) if statuses else NO_TESTS_COLLECTED
 
 

@@ -22,6 +22,7 @@ CLUSTER_TIERS = {
     "cluster_full": "full",
     "cluster_nightly": "nightly",
 }
+MAX_CAUSE_LENGTH = 600
 
 pytest.register_assert_rewrite("harness")
 
@@ -34,6 +35,7 @@ def pytest_addoption(parser):
         default="standalone",
         help="set by run.py",
     )
+    parser.addoption("--failures", help="the file to append failures to; set by run.py")
     parser.addoption(
         "--except",
         dest="exceptions",
@@ -111,7 +113,18 @@ def pytest_collection_modifyitems(config, items):
     items.sort(key=lambda item: item.path not in long_files)
 
 
-def pytest_terminal_summary(terminalreporter):
+def describe_failure(report):
+    crash = getattr(report.longrepr, "reprcrash", None)
+    cause = " ".join(str(crash or report.longrepr).split())
+    return f"{report.nodeid}\n    {cause[:MAX_CAUSE_LENGTH]}\n"
+
+
+def pytest_terminal_summary(terminalreporter, config):
+    if config.option.failures:
+        with open(config.option.failures, "a") as failures:
+            for outcome in ("failed", "error"):
+                reports = terminalreporter.stats.get(outcome, [])
+                failures.writelines(map(describe_failure, reports))
     reports = terminalreporter.stats.get("skipped", [])
     skips = collections.Counter(
         (report.nodeid.partition("::")[0], report.longrepr[2].removeprefix("Skipped: "))

@@ -12,6 +12,7 @@ pub(crate) struct RunReport {
     phases: Vec<String>,
     tests: Vec<(f64, String)>,
     pub skipped: Vec<String>,
+    has_failed: bool,
     /// Of the phase that ended last.
     pub last_duration: Duration,
 }
@@ -31,6 +32,7 @@ impl RunReport {
         let cpu_before = children_cpu_seconds();
         let result = run(self);
         self.last_duration = start.elapsed();
+        self.has_failed |= result.is_err();
         let minutes = self.last_duration.as_secs_f64() / 60.0;
         let cpu_minutes = (children_cpu_seconds() - cpu_before) / 60.0;
         self.phases.push(format!(
@@ -51,7 +53,8 @@ impl RunReport {
     }
 
     pub fn print(mut self) {
-        if !self.skipped.is_empty() {
+        // The end of a failed run's log is for its failures.
+        if !self.skipped.is_empty() && !self.has_failed {
             println!(
                 "\n{} Rust integration tests were skipped:\n  {}",
                 self.skipped.len(),
