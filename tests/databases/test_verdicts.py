@@ -188,4 +188,5 @@ def test_a_target_that_is_ahead_stays_so(postgres, tmp_path):
         server.run(
             f"INSERT INTO t SELECT generate_series({start}, {start} + 5)", "FLUSH"
         )
+    assert "remains stopped" in server.notices("ALTER SINK s RESUME")
     assert postgres.value("SELECT count(*) FROM target") == "2"

@@ -7,6 +7,7 @@ use super::{
     user_types,
 };
 use eddyline_protocol::catalog::{CatalogChange, ConnectionDef};
+use eddyline_protocol::fault::RelationFault;
 use eddyline_protocol::{ConnectorSpec, Relation, RelationKind};
 use eddyline_sql::bind::Binder;
 use eddyline_sql::bind::connections::check_secrets;
@@ -215,7 +216,10 @@ fn configure(
         values: changes.clone(),
         statement: definition(kind, &binder.parsed.text),
     };
-    let statement = DdlStatement::of_change(tag, changes.applied_to(&relation), false);
+    let mut statement = DdlStatement::of_change(tag, changes.applied_to(&relation), false);
+    if let Some(RelationFault::Diverged(reason)) = binder.context.catalog.faults.get(&relation.id) {
+        statement.notices.push(format!("sink \"{}\" remains stopped: {reason}", relation.name));
+    }
     Ok(DdlStatement { alter_connector: Some(changes), ..statement }.into())
 }
 
