@@ -112,8 +112,9 @@ def test_the_copy_of_a_damaged_file_is_replaced(loaded, tmp_path):
     file, whole = damage(loaded)
     # No query has read the file.
     loaded.expect(health("t"), [("failed", "damaged")])
-    until(lambda: list(copy.glob("backups/*")), bool)
-    assert [marker.name for marker in copy.glob("damaged/sst/*")] == [file.name]
+    # The first backup that is copied may be older than the file.
+    until(lambda: [marker.name for marker in copy.glob("damaged/sst/*")], [file.name])
+    until(lambda: (copy / "sst" / file.name).exists(), True)
     file.write_bytes(whole)
     until(lambda: list(copy.glob("damaged/sst/*")), [])
     assert (copy / "sst" / file.name).read_bytes() == whole
