@@ -20,7 +20,6 @@ def counter(server, name):
     )
 
 
-@pytest.mark.cluster_sample
 def test_a_backfill_resumes_after_kills(server):
     server.run(
         TABLE,

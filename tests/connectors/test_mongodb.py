@@ -152,7 +152,7 @@ def test_typed_paths(server, mongo):
     assert [kind for kind, _ in server.verified("rounded")] == ["different"] * 2
 
 
-@pytest.mark.cluster_sample
+@pytest.mark.cluster_full
 def test_transactions_are_whole(server, mongo):
     for name in ("t", "u"):
         mongo.shop[name].insert_many(

@@ -329,6 +329,7 @@ def test_changes_outside_the_log_are_found_after_a_pause(postgres, server, chang
     server.follows(postgres, "SELECT * FROM t")
 
 
+@pytest.mark.full
 def test_a_year_of_daily_partitions_reads_no_row_twice(postgres, server):
     postgres.run(
         "CREATE TABLE t (day DATE, id INT, PRIMARY KEY (day, id)) PARTITION BY RANGE (day)"

@@ -105,6 +105,7 @@ def test_a_migration_ends_after_its_source_has_moved(postgres, server, keeps_loc
     server.follows(postgres, "SELECT * FROM a")
 
 
+@pytest.mark.full
 @pytest.mark.cluster_full
 def test_a_migration_waits_for_the_deletes_of_a_sink_on_any_node(postgres, server):
     postgres.run(

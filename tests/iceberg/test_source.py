@@ -48,6 +48,7 @@ def expect(server, query, rows):
     )
 
 
+@pytest.mark.full
 @pytest.mark.cluster_full
 def test_deletes_and_overwrites_of_rows_without_a_key(server, lake_catalog, table):
     options = source(**lake_catalog.options())

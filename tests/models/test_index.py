@@ -113,6 +113,7 @@ def test_every_distance_and_spelling_finds_the_nearest_rows(items):
     ]
 
 
+@pytest.mark.full
 def test_halfvec_columns_and_expressions_are_indexed(server):
     server.run(
         "CREATE TABLE items (id int PRIMARY KEY, g int, v vector)",
@@ -207,7 +208,7 @@ def test_an_index_never_changes_the_number_of_rows(items):
     )
 
 
-@pytest.mark.cluster_sample
+@pytest.mark.cluster_full
 def test_changes_are_found_in_their_own_epoch_and_after_a_kill(items):
     def nearest(vector, connection=None):
         return (

@@ -308,6 +308,7 @@ REJECTED = {
 }  # fmt: skip
 
 
+@pytest.mark.full
 def test_what_insert_rejects_is_an_error_record(server, folder):
     server.run("CREATE TYPE mood AS ENUM ('low', 'high')")
     for n, (sql, bad) in enumerate(REJECTED.items()):

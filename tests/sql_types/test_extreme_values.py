@@ -149,7 +149,6 @@ DATES = [
 ]
 
 
-@pytest.mark.cluster_sample
 @pytest.mark.parametrize(
     ("kind", "offset", "keys"),
     [
@@ -162,6 +161,7 @@ DATES = [
         ("numeric", "'inf'", ["-inf", "-inf", 0, 1, "inf", "inf", "nan"]),
     ],
 )
+@pytest.mark.cluster_full
 def test_range_frames_at_the_ends_of_a_type(postgres, server, kind, offset, keys):
     rows = ", ".join(f"({at}, '{key}')" for at, key in enumerate(keys, 1))
     agree(

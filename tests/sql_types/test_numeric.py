@@ -132,7 +132,6 @@ def test_random_expressions(postgres, server):
         )
 
 
-@pytest.mark.cluster_sample
 def test_aggregates_under_retraction(postgres, server):
     rng = random.Random(1)
     agree(postgres, server, TABLE)

@@ -96,7 +96,7 @@ def force_flush(server):
     until(lambda: memtable_bytes(server), lambda size: size < FLUSH_BYTES / 2)
 
 
-@pytest.mark.cluster_sample
+@pytest.mark.cluster_full
 def test_small_commits_upload_nothing_and_survive_kills(start, bucket):
     server = start()
     expected = commit_each(server.connection, range(200))
