@@ -5,8 +5,8 @@ use eddyline_protocol::store_change::StoreChange;
 use eddyline_serving::CancelToken;
 use eddyline_session::outcome::Notice;
 use eddyline_session::session::Session;
-use eddyline_types::Result;
-use eddyline_types::SqlState;
+use eddyline_store::backup;
+use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use std::collections::BTreeSet;
 
 /// Returns one row per problem, and a notice with the totals checked.
@@ -62,8 +62,17 @@ pub(crate) async fn back_up(
         (session.frontend.serving().store().clone(), session.frontend.coordinator().clone());
     eddyline_session::write::request::settle_asynchronous(&session.frontend, |_| true, cancel)
         .await?;
-    let made = cancel.race(store.back_up(&name, || coordinator.backup())).await?;
-    record(session, StoreChange::SetBackup { name: name.clone(), exists: true }).await?;
+    let Some(made) = cancel.race(store.back_up(&name, || coordinator.backup())).await? else {
+        record_backup(session, &name, false).await?;
+        let message = "garbage collection ran during each attempt to write the backup";
+        return Err(Error::unavailable(message).with_hint("Run it again."));
+    };
+    record_backup(session, &name, true).await?;
+    if !cancel.race(backup::exists(store.objects(), &name)).await? {
+        record_backup(session, &name, false).await?;
+        let message = format!("backup {name} was dropped concurrently");
+        return Err(Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, message));
+    }
     Ok(CommandOutput {
         notices: Vec::new(),
         columns: vec![
@@ -78,12 +87,19 @@ pub(crate) async fn back_up(
 pub(crate) async fn drop_backup(session: &Session, name: &str, cancel: &CancelToken) -> Result<()> {
     let was_recorded = session.frontend.coordinator().has_backup(name);
     if was_recorded {
-        record(session, StoreChange::SetBackup { name: name.to_owned(), exists: false }).await?;
+        record_backup(session, name, false).await?;
     }
     match cancel.race(session.frontend.serving().store().drop_backup(name)).await {
         Err(error) if was_recorded && error.sqlstate() == SqlState::UNDEFINED_OBJECT => Ok(()),
-        dropped => dropped,
+        Err(error) => Err(error),
+        // A concurrent BACKUP may have recorded it meanwhile.
+        Ok(()) => record_backup(session, name, false).await,
     }
+}
+
+/// A backup that is recorded but has no object stops all garbage collection.
+async fn record_backup(session: &Session, name: &str, exists: bool) -> Result<()> {
+    record(session, StoreChange::SetBackup { name: name.to_owned(), exists }).await
 }
 
 /// Nodes of the last release could not read it, and a backup that is open read-only has no log.

@@ -98,6 +98,37 @@ def test_a_copy_from_the_same_run_of_a_server_is_refused(tmp_path):
     )
 
 
+@pytest.mark.cluster_full
+@pytest.mark.parametrize("paused", ["PUT", "DELETE"])
+def test_a_race_of_backup_and_drop_leaves_no_record(tmp_path, bucket, paused):
+    server = Server(tmp_path, EDDYLINE_STORE_URL=bucket.url)
+    back_up, drop = "ALTER SYSTEM BACKUP 'b'", "ALTER SYSTEM DROP BACKUP 'b'"
+    server.run(back_up)
+    respond = bucket.respond
+
+    def interleave(method, target, headers, body):
+        is_own = "backups/b" in target or b"backups/b<" in body
+        if not is_own or method not in (paused, "POST"):
+            return respond(method, target, headers, body)
+        bucket.respond = respond
+        with connect(server.url) as other:
+            if paused == "DELETE":
+                other.execute(back_up)
+            response = respond(method, target, headers, body)
+            if paused == "PUT":
+                other.execute(drop)
+        return response
+
+    bucket.respond = interleave
+    if paused == "PUT":
+        assert server.refusal(back_up)[0] == "40001"
+    else:
+        server.run(drop)
+    assert bucket.respond is respond
+    # A record without an object would stop garbage collection until it is dropped.
+    assert server.refusal(drop)[0] == "42704"
+
+
 @pytest.mark.full
 @pytest.mark.parametrize("is_listed", [False, True])
 def test_a_backup_that_seems_to_be_missing_keeps_its_files(tmp_path, bucket, is_listed):

@@ -289,8 +289,9 @@ impl Store {
 
     /// Keeps a snapshot of meta's state and the files that its version names. An existing backup of
     /// the name is replaced. `snapshot` returns the version and the state, with all that was
-    /// decided before the call.
-    pub async fn back_up<F>(&self, name: &str, snapshot: impl Fn() -> F) -> Result<Backup>
+    /// decided before the call. `None`: garbage collection ran during each attempt, and no backup of
+    /// the name is left.
+    pub async fn back_up<F>(&self, name: &str, snapshot: impl Fn() -> F) -> Result<Option<Backup>>
     where
         F: Future<Output = Result<(Arc<StoreVersion>, Vec<u8>)>>,
     {
@@ -302,12 +303,10 @@ impl Store {
             let backup = self.put_backup(&object, &version, state).await?;
             next = snapshot().await?;
             if is_protected(&backup, &version, &next.0) {
-                return Ok(backup);
+                return Ok(Some(backup));
             }
         }
-        self.inner.objects.delete(&object).await?;
-        Err(Error::unavailable("garbage collection ran during each attempt to write the backup")
-            .with_hint("Run it again."))
+        self.inner.objects.delete(&object).await.map(|()| None)
     }
 
     async fn put_backup(

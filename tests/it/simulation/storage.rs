@@ -348,8 +348,9 @@ impl World {
         for backup in backup::list(&self.objects).await?.iter().filter(|b| !b.is_automatic) {
             self.query(&format!("ALTER SYSTEM DROP BACKUP '{}'", backup.name)).await?;
         }
-        for backup in self.names("backups/").await {
-            self.objects.delete(&backup).await?;
+        // A named backup may have been taken meanwhile.
+        for backup in self.names("backups/").await.iter().filter(|name| name.contains("/auto.")) {
+            self.objects.delete(backup).await?;
         }
         let version =
             self.core().ok_or_else(|| Error::unavailable("the server is not running"))?.version();

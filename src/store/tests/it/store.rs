@@ -348,7 +348,7 @@ async fn a_backup_that_garbage_collection_overtakes_starts_again() {
         }
         Ok((version, Vec::new()))
     };
-    let backup = store.back_up("b", snapshot).await.unwrap();
+    let backup = store.back_up("b", snapshot).await.unwrap().unwrap();
     assert_eq!(backup.objects.len(), 1);
     eddyline_store::backup::check_restorable(&fixture.objects, &backup).await.unwrap();
 }
