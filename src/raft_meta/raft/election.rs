@@ -150,8 +150,14 @@ impl ElectionTimer {
         if self.wins_pre_vote(metrics).await {
             self.raft.trigger().elect().await.ok();
             let mut server = self.raft.server_metrics();
-            let elected = server.wait_for(|server| server.state.is_leader());
-            if clock::timeout(timeout, async { elected.await.is_ok() }).await == Some(true) {
+            // A member with a shorter log cannot win, but raises the term with each attempt. One
+            // that it has outranked stands again at once, or both could fail in step for ever.
+            let decided = server.wait_for(|server| {
+                server.state.is_leader()
+                    || server.state.is_follower() && server.vote != metrics.vote
+            });
+            let is_elected = async { decided.await.is_ok_and(|server| server.state.is_leader()) };
+            if clock::timeout(timeout, is_elected).await == Some(true) {
                 self.contact.renew();
             }
         }
