@@ -1,18 +1,20 @@
 //! Heartbeats, failure detection and elections with a pre-vote.
 //!
-//! A member stands for election only if a quorum has no leader, so one that was cut off or starved
-//! does not depose a working one. A leader whose port is closed is replaced after the election
-//! timeout. One that is only silent may be busy, and gets the node timeout.
+//! A member stands for election only if a quorum has no leader and no longer log. So one that was
+//! cut off or starved does not depose a working leader, and one that cannot win does not raise the
+//! term. A leader whose port is closed is replaced after the election timeout. One that is only
+//! silent may be busy, and gets the node timeout.
 
+use super::log_store::LogStore;
 use super::network::{RaftPeerFactory, method};
 use super::{RaftNode, RaftSettings, TypeConfig};
-use bytes::Bytes;
 use eddyline_env::{clock, random};
 use eddyline_protocol::codec;
 use eddyline_rpc::RpcPeer;
 use eddyline_types::ErrorKind;
 use futures::future::join_all;
-use openraft::{BasicNode, Raft, RaftMetrics};
+use openraft::{BasicNode, LogId, Raft, RaftMetrics};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -60,7 +62,6 @@ impl LeaderContact {
         self.silence() >= self.node_timeout
     }
 
-    /// This member's answer to a pre-vote.
     pub fn has_leader(&self, raft: &Raft<TypeConfig>) -> bool {
         let metrics = raft.metrics();
         let metrics = metrics.borrow();
@@ -71,21 +72,24 @@ impl LeaderContact {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum PreVote {
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum PreVote {
     Granted,
-    Refused,
+    HasLeader,
+    HasLongerLog,
     /// Its port is closed, or its connection has ended.
     Down,
     Silent,
 }
 
-async fn pre_vote(peer: RpcPeer, wait: Duration) -> PreVote {
-    match clock::timeout(wait, peer.call(method::PRE_VOTE, Bytes::new(), 2 * wait)).await {
-        Some(Ok(answer)) if codec::decode(&answer).unwrap_or(true) => PreVote::Refused,
+async fn pre_vote(peer: RpcPeer, last_log: Option<LogId<u64>>, wait: Duration) -> PreVote {
+    let call =
+        async { peer.call(method::PRE_VOTE, codec::encode(&last_log)?.into(), 2 * wait).await };
+    match clock::timeout(wait, call).await {
+        Some(Ok(answer)) => codec::decode(&answer).unwrap_or(PreVote::HasLeader),
         Some(Err(error)) if error.kind() == ErrorKind::Unavailable => PreVote::Down,
         // A member of release 027af10 does not know the method.
-        Some(Ok(_) | Err(_)) => PreVote::Granted,
+        Some(Err(_)) => PreVote::Granted,
         None => PreVote::Silent,
     }
 }
@@ -94,6 +98,7 @@ async fn pre_vote(peer: RpcPeer, wait: Duration) -> PreVote {
 pub(super) struct ElectionTimer {
     raft: Raft<TypeConfig>,
     contact: Arc<LeaderContact>,
+    log: LogStore,
     writes: Arc<RwLock<()>>,
     peers: RaftPeerFactory,
 }
@@ -103,6 +108,7 @@ impl ElectionTimer {
         ElectionTimer {
             raft: node.raft.clone(),
             contact: node.contact.clone(),
+            log: node.log.clone(),
             writes: node.writes.clone(),
             peers: RaftPeerFactory::new(node.settings.endpoint()),
         }
@@ -150,8 +156,8 @@ impl ElectionTimer {
         if self.wins_pre_vote(metrics).await {
             self.raft.trigger().elect().await.ok();
             let mut server = self.raft.server_metrics();
-            // A member with a shorter log cannot win, but raises the term with each attempt. One
-            // that it has outranked stands again at once, or both could fail in step for ever.
+            // A member of release 027af10 raises the term even if it cannot win. One that it has
+            // outranked stands again at once, or both could fail in step for ever.
             let decided = server.wait_for(|server| {
                 server.state.is_leader()
                     || server.state.is_follower() && server.vote != metrics.vote
@@ -166,10 +172,11 @@ impl ElectionTimer {
     async fn wins_pre_vote(&mut self, metrics: &RaftMetrics<u64, BasicNode>) -> bool {
         let membership = metrics.membership_config.membership();
         let wait = self.contact.election_timeout;
+        let last_log = self.log.last_log_id();
         let others = membership.nodes().filter(|(id, _)| **id != metrics.id);
         let requests = others.map(|(id, node)| {
             let peer = self.peers.peer(*id, node);
-            async move { (*id, pre_vote(peer, wait).await) }
+            async move { (*id, pre_vote(peer, last_log, wait).await) }
         });
         let mut votes = BTreeMap::from_iter(join_all(requests).await);
         if votes.values().any(|vote| *vote == PreVote::Silent) {
@@ -177,7 +184,7 @@ impl ElectionTimer {
         }
         votes.insert(metrics.id, PreVote::Granted);
         let of_leader = metrics.current_leader.and_then(|leader| votes.get(&leader));
-        let may_be_busy = matches!(of_leader, Some(PreVote::Refused | PreVote::Silent));
+        let may_be_busy = matches!(of_leader, Some(PreVote::HasLeader | PreVote::Silent));
         let is_granted = |id: &&u64| votes.get(id) == Some(&PreVote::Granted);
         let mut configurations = membership.get_joint_config().iter();
         let has_quorum =

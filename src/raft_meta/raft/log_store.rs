@@ -66,6 +66,11 @@ impl LogStore {
         self.writer.clone()
     }
 
+    pub fn last_log_id(&self) -> Option<LogId<u64>> {
+        let cached = self.cached.lock();
+        cached.entries.last_key_value().map(|(_, e)| e.log_id).or(cached.purged)
+    }
+
     /// Nothing was ever written.
     pub fn is_empty(&self) -> bool {
         let cached = self.cached.lock();
@@ -186,9 +191,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> StorageResult<LogState<TypeConfig>> {
-        let cached = self.cached.lock();
-        let last = cached.entries.last_key_value().map(|(_, e)| e.log_id).or(cached.purged);
-        Ok(LogState { last_purged_log_id: cached.purged, last_log_id: last })
+        let last_purged_log_id = self.cached.lock().purged;
+        Ok(LogState { last_purged_log_id, last_log_id: self.last_log_id() })
     }
 
     async fn get_log_reader(&mut self) -> Self::LogReader {

@@ -148,7 +148,7 @@ pub struct RaftNode {
     raft: Raft<TypeConfig>,
     state: watch::Receiver<Arc<MetaState>>,
     settings: RaftSettings,
-    writer: log_store::RaftLogWriter,
+    log: log_store::LogStore,
     feed: broadcast::Sender<AppliedCommand>,
     /// Held shared by whatever sends appends, and exclusively during a leadership transfer.
     writes: Arc<RwLock<()>>,
@@ -168,12 +168,11 @@ impl RaftNode {
             let feed = broadcast::channel(MAX_LAG_COMMANDS).0;
             let (machine, state) =
                 state_machine::MetaStateMachine::new(log.writer(), snapshot, feed.clone())?;
-            let writer = log.writer();
             let mut snapshots_due = machine.snapshots_due();
             let fresh = log.is_empty() && state.borrow().catalog.version == 0;
             let config = settings.library_config()?;
             let network = network::RaftPeerFactory::new(settings.endpoint());
-            let raft = Raft::new(settings.node, config, network, log, machine)
+            let raft = Raft::new(settings.node, config, network, log.clone(), machine)
                 .await
                 .map_err(|e| fatal(&e))?;
             let trigger = raft.clone();
@@ -198,7 +197,7 @@ impl RaftNode {
             }
             let contact = Arc::new(LeaderContact::new(&settings));
             let node =
-                RaftNode { raft, state, settings, writer, feed, writes: Arc::default(), contact };
+                RaftNode { raft, state, settings, log, feed, writes: Arc::default(), contact };
             if node.settings.has_others {
                 eddyline_env::spawn::task("elections", ElectionTimer::of(&node).run());
             }
@@ -476,7 +475,7 @@ impl RaftNode {
 
     /// Answers the group's messages; to be served by the node's RPC server.
     pub fn service(&self) -> RaftService {
-        RaftService::new(self.raft.clone(), self.contact.clone())
+        RaftService::new(self.raft.clone(), self.contact.clone(), self.log.clone())
     }
 
     /// This node's number.
@@ -489,7 +488,7 @@ impl RaftNode {
         if let Err(e) = self.raft.shutdown().await {
             tracing::warn!(error = %e, "the Raft task failed");
         }
-        self.writer.close().await;
+        self.log.writer().close().await;
     }
 
     /// Makes a snapshot now and waits for it. For tests and backups.

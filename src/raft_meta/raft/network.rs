@@ -1,14 +1,14 @@
 //! Messages between the members of the Raft group, over the node-to-node RPC.
 
 use super::TypeConfig;
-use super::election::LeaderContact;
+use super::election::{LeaderContact, PreVote};
+use super::log_store::LogStore;
 use crate::cluster::leader::ClientOnlyHandler;
 use bytes::Bytes;
 use eddyline_protocol::codec;
 use eddyline_rpc::{LocalEndpoint, RpcHandler, RpcPeer};
 use eddyline_types::{Error, Result};
 use futures::future::BoxFuture;
-use openraft::Vote;
 use openraft::error::{
     InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, Unreachable,
 };
@@ -17,7 +17,8 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
     VoteRequest, VoteResponse,
 };
-use openraft::{BasicNode, Raft};
+use openraft::{BasicNode, LogId, Raft};
+use openraft::Vote;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -36,7 +37,7 @@ pub mod method {
     pub const SNAPSHOT: u32 = 0x102;
     /// Stand for election.
     pub const ELECT: u32 = 0x103;
-    /// Asks whether a member has a working leader. Release 027af10 rejects it.
+    /// Asks whether a member would vote for the sender. Release 027af10 rejects it.
     pub const PRE_VOTE: u32 = 0x104;
 }
 
@@ -128,11 +129,22 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
 pub struct RaftService {
     raft: Raft<TypeConfig>,
     contact: Arc<LeaderContact>,
+    log: LogStore,
 }
 
 impl RaftService {
-    pub(super) fn new(raft: Raft<TypeConfig>, contact: Arc<LeaderContact>) -> Self {
-        RaftService { raft, contact }
+    pub(super) fn new(raft: Raft<TypeConfig>, contact: Arc<LeaderContact>, log: LogStore) -> Self {
+        RaftService { raft, contact, log }
+    }
+
+    fn pre_vote(&self, last_log: Option<LogId<u64>>) -> PreVote {
+        if self.contact.has_leader(&self.raft) {
+            PreVote::HasLeader
+        } else if self.log.last_log_id() > last_log {
+            PreVote::HasLongerLog
+        } else {
+            PreVote::Granted
+        }
     }
 
     /// Counts on arrival: a slow disk here is no fault of the leader.
@@ -159,7 +171,7 @@ impl RpcHandler for RaftService {
                     }
                     codec::encode(&response)?
                 }
-                method::PRE_VOTE => codec::encode(&self.contact.has_leader(&self.raft))?,
+                method::PRE_VOTE => codec::encode(&self.pre_vote(codec::decode(&payload)?))?,
                 method::ELECT => codec::encode(
                     &self.raft.trigger().elect().await.map_err(|e| super::fatal(&e))?,
                 )?,

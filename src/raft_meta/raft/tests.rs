@@ -118,6 +118,42 @@ async fn three_members_replicate_and_survive_the_loss_of_their_leader() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_with_a_shorter_log_does_not_stand() {
+    let dir = tempfile::tempdir().unwrap();
+    let voters: BTreeMap<u64, String> = (1..).zip(free_addresses(3)).collect();
+    let mut members = BTreeMap::new();
+    for id in 1..=3 {
+        members.insert(id, start(dir.path(), id, &voters).await);
+    }
+    write(&members, 1).await;
+    for member in members.values() {
+        caught_up(member, 1).await;
+    }
+    let leader = write(&members, 1).await;
+    let behind = (1..=3).rfind(|id| *id != leader).unwrap();
+    members.remove(&behind).unwrap().node.shutdown().await;
+    let leader = write(&members, 2).await;
+    let ahead = *members.keys().find(|id| **id != leader).unwrap();
+    for id in [ahead, leader] {
+        members.remove(&id).unwrap().node.shutdown().await;
+    }
+    // The one that is behind has lost its leader first.
+    members.insert(behind, start(dir.path(), behind, &voters).await);
+    let mut server = members[&behind].node.raft.server_metrics();
+    let before = server.borrow().vote;
+    eddyline_env::clock::sleep(RaftSettings::default().election_timeout).await;
+    members.insert(ahead, start(dir.path(), ahead, &voters).await);
+    let voted = server.wait_for(|server| server.vote != before);
+    let vote = eddyline_env::clock::timeout(WAIT, voted).await.unwrap().unwrap().vote;
+    assert_eq!(vote.leader_id.voted_for(), Some(ahead));
+    write(&members, 3).await;
+    caught_up(&members[&behind], 3).await;
+    for member in members.values() {
+        member.node.shutdown().await;
+    }
+}
+
 /// Connecting takes longer than a vote may.
 struct SlowSockets;
 
