@@ -9,6 +9,7 @@ use eddyline_protocol::codec;
 use eddyline_rpc::{LocalEndpoint, RpcHandler, RpcPeer};
 use eddyline_types::{Error, Result};
 use futures::future::BoxFuture;
+use openraft::Vote;
 use openraft::error::{
     InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, Unreachable,
 };
@@ -18,7 +19,6 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use openraft::{BasicNode, LogId, Raft};
-use openraft::Vote;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
