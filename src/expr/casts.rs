@@ -205,6 +205,7 @@ impl ScalarUDFImpl for CastFunction {
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> Result<FieldRef> {
+        crate::cancellation::point();
         match args.arg_fields {
             [value, sample] => {
                 // An infinite timestamp has no time of day.

@@ -19,6 +19,7 @@ pub mod assignment;
 pub mod bands;
 mod blocking;
 pub mod bound;
+pub mod cancellation;
 pub mod casts;
 pub mod compiled;
 pub mod cost;

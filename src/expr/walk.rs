@@ -1,6 +1,7 @@
 //! Traversal of expressions and plans. DataFusion's generic traversals would be monomorphized for
-//! every closure.
+//! every closure. Each node is a cancellation point.
 
+use crate::cancellation;
 use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::logical_expr::{Expr, LogicalPlan};
@@ -11,7 +12,10 @@ type RewriteResult<T> = Result<Transformed<T>>;
 pub trait WalkTree: TreeNode {
     /// Replaces nodes, children first: `transform_up`.
     fn map_up(self, mut f: impl FnMut(Self) -> RewriteResult<Self>) -> RewriteResult<Self> {
-        let f: &mut dyn FnMut(Self) -> RewriteResult<Self> = &mut f;
+        let f: &mut dyn FnMut(Self) -> RewriteResult<Self> = &mut |node| {
+            cancellation::point();
+            f(node)
+        };
         self.transform_up(f)
     }
 
@@ -20,7 +24,10 @@ pub trait WalkTree: TreeNode {
         &'n self,
         mut f: impl FnMut(&'n Self) -> Result<TreeNodeRecursion>,
     ) -> Result<TreeNodeRecursion> {
-        let f: &mut dyn FnMut(&'n Self) -> Result<TreeNodeRecursion> = &mut f;
+        let f: &mut dyn FnMut(&'n Self) -> Result<TreeNodeRecursion> = &mut |node| {
+            cancellation::point();
+            f(node)
+        };
         self.apply(f)
     }
 
@@ -49,12 +56,18 @@ pub trait WalkPlan: Sized {
 
 impl WalkPlan for LogicalPlan {
     fn map_all_up(self, mut f: impl FnMut(Self) -> RewriteResult<Self>) -> RewriteResult<Self> {
-        let f: &mut dyn FnMut(Self) -> RewriteResult<Self> = &mut f;
+        let f: &mut dyn FnMut(Self) -> RewriteResult<Self> = &mut |node| {
+            cancellation::point();
+            f(node)
+        };
         self.transform_up_with_subqueries(f)
     }
 
     fn map_own(self, mut f: impl FnMut(Expr) -> RewriteResult<Expr>) -> RewriteResult<Self> {
-        let f: &mut dyn FnMut(Expr) -> RewriteResult<Expr> = &mut f;
+        let f: &mut dyn FnMut(Expr) -> RewriteResult<Expr> = &mut |node| {
+            cancellation::point();
+            f(node)
+        };
         self.map_expressions(f)
     }
 }

@@ -3,6 +3,7 @@
 //! A [`CancelToken`] is set once and stays set; the session makes a new one for every statement.
 
 use eddyline_env::{clock, watchdog};
+use eddyline_expr::cancellation::CancellationCheck;
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use parking_lot::Mutex;
 use std::future::Future;
@@ -77,6 +78,12 @@ impl CancelToken {
             self.cancel(CancelReason::Timeout);
         }
         self.check()
+    }
+
+    /// [`Self::check_deadline`] for a [scope](eddyline_expr::cancellation::scope).
+    pub fn as_check(&self) -> CancellationCheck {
+        let token = self.clone();
+        Arc::new(move || token.check_deadline())
     }
 
     /// Fails if the statement was cancelled.

@@ -25,6 +25,7 @@ use datafusion::scalar::ScalarValue;
 use eddyline_env::clock::StatementTime;
 use eddyline_env::spawn;
 use eddyline_expr::bound::{BoundQuery, RelationSource, StepSource};
+use eddyline_expr::cancellation::scope_async;
 use eddyline_expr::guard::guard_plan;
 use eddyline_expr::range_keys::with_range_keys;
 use eddyline_expr::rules;
@@ -250,23 +251,18 @@ pub async fn run(
         (run.optimize && run.without_rule != "join_order").then(|| states.statistics.clone());
     let start = if is_deep(&plan) { spawn::deep_query } else { spawn::query };
     let task = start(StatementTime::current().scope(async move {
-        let plan = match (state.optimize(&plan), statistics) {
-            (Ok(plan), Some(statistics)) => crate::cost::optimize(plan, &state, &statistics).await,
-            (plan, _) => plan,
-        };
-        let plan = match plan
-            .and_then(guard_plan)
-            .and_then(with_range_keys)
-            .and_then(physical::recursion::with_shared_work_tables)
-        {
-            Ok(plan) => plan,
-            Err(e) => return drop(planned.send(Err(from_datafusion(e)))),
+        let check = cancel.as_check();
+        let plan = match scope_async(&check, optimized(plan, &state, statistics)).await {
+            Ok(Ok(plan)) => plan,
+            Ok(Err(e)) => return drop(planned.send(Err(from_datafusion(e)))),
+            Err(e) => return drop(planned.send(Err(e))),
         };
         let sizes = BatchSizes::default();
         let pool = state.runtime_env().memory_pool.clone();
         let reserved = pool.reserved();
         let attempt = async |state: &SessionState| {
-            let physical = state.query_planner().create_physical_plan(&plan, state).await?;
+            let planning = state.query_planner().create_physical_plan(&plan, state);
+            let physical = scope_async(&check, planning).await.map_err(into_datafusion)??;
             let physical = physical::finish(interruptible(physical, &cancel)?, &sizes)?;
             if let Some(profile) = &profile {
                 profile.keep(&physical);
@@ -324,6 +320,21 @@ pub async fn run(
         schema: schema.clone(),
         rows: guarded(rows.boxed(), schema, run.cancel.clone()),
     })
+}
+
+/// The logical plan to execute. Joins keep their order without `statistics`.
+async fn optimized(
+    plan: LogicalPlan,
+    state: &SessionState,
+    statistics: Option<Arc<StatisticsCache>>,
+) -> Result<LogicalPlan, DataFusionError> {
+    let mut plan = state.optimize(&plan)?;
+    if let Some(statistics) = statistics {
+        plan = crate::cost::optimize(plan, state, &statistics).await?;
+    }
+    guard_plan(plan)
+        .and_then(with_range_keys)
+        .and_then(physical::recursion::with_shared_work_tables)
 }
 
 /// A query's task, aborted on drop.

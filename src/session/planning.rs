@@ -1,4 +1,4 @@
-//! Parses and binds a session's statements, within its memory budget.
+//! Parses and binds a session's statements, within its memory budget and until it is cancelled.
 
 use crate::budget;
 use crate::deadline::StatementDeadline;
@@ -9,6 +9,7 @@ use crate::session::Session;
 use crate::statement::{PreparedStatement, SessionStatement};
 use arrow::datatypes::DataType;
 use eddyline_env::spawn;
+use eddyline_expr::cancellation;
 use eddyline_serving::{CancelReason, CancelToken};
 use eddyline_types::{Result, SqlState};
 use std::sync::Arc;
@@ -24,10 +25,21 @@ impl Session {
     /// the whole text. Empty statements between semicolons are left out; a text without any
     /// statement gives none. An error inside a transaction block fails the block.
     pub fn parse(&self, sql: &str) -> Result<Vec<SessionStatement>> {
-        self.parse_quietly(sql).inspect_err(|error| {
+        // A running statement may parse texts of its own.
+        let is_nested = self.entry.is_running();
+        let parsed = if is_nested || sql.len() <= LONG_TEXT {
+            self.parse_quietly(sql)
+        } else {
+            let cancel = self.entry.start_unbound(sql, &self.transaction);
+            let _deadline =
+                StatementDeadline::start(self.variables.millis("statement_timeout"), &cancel);
+            let parsed = self.parse_quietly(sql);
+            self.entry.finish(&self.transaction);
+            parsed
+        };
+        parsed.inspect_err(|error| {
             self.failed(error);
-            // A running statement may parse texts of its own.
-            if !self.entry.is_running() {
+            if !is_nested {
                 self.entry.start_unbound(sql, &self.transaction);
                 self.entry.finish(&self.transaction);
             }
@@ -42,7 +54,7 @@ impl Session {
                 if sql.len() > LONG_TEXT { room.resize(bytes) } else { Ok(()) }
             })
         };
-        let parse = || budget::measured(|| contained(self.protocol(), work));
+        let parse = || budget::measured(|| self.interruptible(work));
         let (parsed, bytes) = if sql.len() > LONG_TEXT {
             spawn::heavy(sql.len() > LARGE_TEXT, parse)
         } else {
@@ -51,6 +63,14 @@ impl Session {
         let held = room.resize(bytes.max(sql.len())).map(|()| Arc::new(room));
         let (parsed, held) = (parsed?, held?);
         Ok(parsed.into_iter().map(|parsed| SessionStatement::held(parsed, &held)).collect())
+    }
+
+    /// Runs a phase that never awaits, until the running statement is cancelled.
+    pub(crate) fn interruptible<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
+        // An idle session still has the token of its last statement.
+        let cancel =
+            if self.entry.is_running() { self.entry.cancel() } else { CancelToken::default() };
+        contained(self.protocol(), || cancellation::scope(&cancel.as_check(), work)?)
     }
 
     /// One attempt of [`Session::prepare`], without any effect on the session.
@@ -64,7 +84,7 @@ impl Session {
             let mut room = self.account.charge();
             room.resize(if is_long { eddyline_sql::weight(statement.parsed()) } else { 0 })?;
             let (prepared, bytes) = budget::measured(|| {
-                contained(self.protocol(), || BindEnvironment::of(self).prepare(statement, hints))
+                self.interruptible(|| BindEnvironment::of(self).prepare(statement, hints))
             });
             room.resize(bytes)?;
             prepared.map(|prepared| prepared.held(room))

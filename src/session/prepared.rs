@@ -474,7 +474,8 @@ impl PreparedStatement {
     /// A new plan for a running statement. Its result may have other columns: a protocol that has
     /// described them checks that.
     pub(crate) fn rebound(&self, session: &Session) -> Result<Arc<BoundStatement>> {
-        let again = BindEnvironment::of(session).prepare(&self.statement, &self.hints)?;
+        let again = session
+            .interruptible(|| BindEnvironment::of(session).prepare(&self.statement, &self.hints))?;
         if again.parameters == self.parameters { Ok(again.plan) } else { Err(changed_type()) }
     }
 

@@ -336,6 +336,7 @@ impl ScalarUDFImpl for OverloadedFunction {
     }
 
     fn schema_name(&self, args: &[Expr]) -> DfResult<String> {
+        crate::cancellation::point();
         let args: Vec<String> = args.iter().map(|a| a.schema_name().to_string()).collect();
         match (self.name.starts_with(|c: char| c.is_alphabetic()), args.as_slice()) {
             (false, [left, right]) => Ok(format!("{left} {} {right}", self.name)),
@@ -352,6 +353,7 @@ impl ScalarUDFImpl for OverloadedFunction {
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> DfResult<FieldRef> {
+        crate::cancellation::point();
         let types: Vec<DataType> =
             args.arg_fields.iter().map(|field| field.data_type().clone()).collect();
         Ok(Arc::new(Field::new(self.name, self.choose(&types).map_err(external)?.result, true)))

@@ -202,6 +202,7 @@ impl ScalarUDFImpl for ArithmeticFunction {
     }
 
     fn return_type(&self, types: &[DataType]) -> Result<DataType> {
+        crate::cancellation::point();
         Ok(self.resolve(types)?.result)
     }
 

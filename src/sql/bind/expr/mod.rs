@@ -66,6 +66,7 @@ pub(crate) fn check_collation(name: &str) -> Result<()> {
 
 impl QueryBinder<'_> {
     pub fn expr(&mut self, expr: &Sql) -> Result<TypedExpr> {
+        eddyline_expr::cancellation::point();
         self.node(expr).and_then(TypedExpr::within_limits).map_err(|e| self.locate(e, expr))
     }
 

@@ -216,6 +216,7 @@ impl<'b> QueryBinder<'b> {
     }
 
     pub fn query(&mut self, query: &Query) -> Result<RowSet> {
+        eddyline_expr::cancellation::point();
         let Query {
             with,
             body,
