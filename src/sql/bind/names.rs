@@ -278,6 +278,11 @@ pub fn folded(name: &Ident) -> String {
     crate::parse::fold(&name.value, name.quote_style.is_some())
 }
 
+/// sqlparser also takes a string constant for the name of an argument.
+pub(crate) fn is_string(name: &Ident) -> bool {
+    name.quote_style == Some('\'')
+}
+
 /// The folded parts of a dotted name.
 pub(crate) fn path(name: &ObjectName) -> Result<Vec<String>> {
     let parts: Option<Vec<String>> =

@@ -1,7 +1,8 @@
 //! `ON CONFLICT (lower(a), b) WHERE c`. sqlparser takes only column names there, so such a target
 //! travels as one quoted name.
 
-use super::{TextPositions, TokenCursor, check_depth, index, word};
+use super::dialect::is_word;
+use super::{TextPositions, TokenCursor, check_depth, index};
 use eddyline_types::{Error, Result};
 use sqlparser::ast::{self, Ident};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
@@ -13,38 +14,37 @@ const MARK: char = '\0';
 pub(super) fn with_targets_packed(
     text: &str,
     positions: &TextPositions,
-    mut tokens: Vec<TokenWithSpan>,
+    tokens: Vec<TokenWithSpan>,
 ) -> Vec<TokenWithSpan> {
-    let mut open = 2;
-    while open < tokens.len() {
-        if tokens[open].token == Token::LParen
-            && word(&tokens[open - 1]) == "conflict"
-            && word(&tokens[open - 2]) == "on"
+    let mut out: Vec<TokenWithSpan> = Vec::with_capacity(tokens.len());
+    // The first parenthesis after ON CONFLICT that still lacks its DO.
+    let mut pending = None;
+    for token in tokens {
+        if token.token == Token::LParen
+            && matches!(&out[..], [.., on, conflict] if is_word(&conflict.token, "conflict") && is_word(&on.token, "on"))
         {
-            let end = tokens[open..]
-                .iter()
-                .position(|token| word(token) == "do")
-                .map_or(open, |length| open + length);
-            let is_list = |pair: &[TokenWithSpan]| {
-                matches!(
-                    (&pair[0].token, pair.get(1).map(|t| &t.token)),
-                    (Token::Word(_), Some(Token::Comma | Token::RParen))
-                )
-            };
-            if end > open + 2 && !tokens[open + 1..end].chunks(2).all(is_list) {
-                let (first, last) = (tokens[open].span, tokens[end].span);
-                let target = format!(
-                    "{MARK}{}",
-                    &text[positions.byte_of(first.start)..positions.byte_of(last.start)]
-                );
-                let packed = [Token::make_word(&target, Some('"')), Token::RParen]
-                    .map(|token| TokenWithSpan::new(token, first));
-                tokens.splice(open + 1..end, packed);
-            }
+            pending.get_or_insert(out.len());
+        } else if let Some(open) = pending.take_if(|_| is_word(&token.token, "do"))
+            && out.len() > open + 2
+            && !out[open + 1..].chunks(2).all(is_list_item)
+        {
+            let first = out[open].span;
+            let (start, end) =
+                (positions.byte_of(first.start), positions.byte_of(token.span.start));
+            let target = Token::make_word(&format!("{MARK}{}", &text[start..end]), Some('"'));
+            out.truncate(open + 1);
+            out.extend([target, Token::RParen].map(|packed| TokenWithSpan::new(packed, first)));
         }
-        open += 1;
+        out.push(token);
     }
-    tokens
+    out
+}
+
+fn is_list_item(pair: &[TokenWithSpan]) -> bool {
+    matches!(
+        (&pair[0].token, pair.get(1).map(|t| &t.token)),
+        (Token::Word(_), Some(Token::Comma | Token::RParen))
+    )
 }
 
 /// The keys and the predicate of a target.

@@ -1,16 +1,18 @@
 //! A cursor over a statement's tokens, for the hand-written parsers.
 
+use super::ambiguous_queries::{self, WRAPPER_TOKENS};
 use super::dialect::PostgresDialect;
+use super::limits::MAX_PARTS;
 use super::text::{self, TextPositions};
 use eddyline_types::{Error, Result};
-use sqlparser::ast::ObjectName;
+use sqlparser::ast::{ObjectName, VisitMut};
 use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 use std::sync::Arc;
 
 /// Recursion that sqlparser may use; parentheses are limited before (`MAX_NESTING`), prefix
 /// operators only here.
-const RECURSION_LIMIT: usize = 600;
+const RECURSION_LIMIT: usize = 800;
 
 #[derive(Clone)]
 pub(crate) struct TokenCursor<'a> {
@@ -135,7 +137,8 @@ impl<'a> TokenCursor<'a> {
 
     /// A possibly qualified name.
     pub(crate) fn object_name(&mut self) -> Result<ObjectName> {
-        self.sqlparser(|p| p.parse_object_name(false))
+        let longest = self.rest().len().min(2 * MAX_PARTS + 2);
+        self.sqlparser_until(longest, |p| p.parse_object_name(false))
     }
 
     /// A string constant.
@@ -180,7 +183,7 @@ impl<'a> TokenCursor<'a> {
     }
 
     /// Runs sqlparser at the next token and advances past what it consumed.
-    pub(crate) fn sqlparser<T>(
+    pub(crate) fn sqlparser<T: VisitMut>(
         &mut self,
         parse: impl FnOnce(&mut Parser<'_>) -> Result<T, ParserError>,
     ) -> Result<T> {
@@ -189,7 +192,7 @@ impl<'a> TokenCursor<'a> {
 
     /// The same for one list element. Only its tokens are passed, because sqlparser copies its
     /// input.
-    pub(crate) fn sqlparser_element<T>(
+    pub(crate) fn sqlparser_element<T: VisitMut>(
         &mut self,
         parse: impl Fn(&mut Parser<'_>) -> Result<T, ParserError>,
     ) -> Result<T> {
@@ -211,7 +214,7 @@ impl<'a> TokenCursor<'a> {
 
     /// Parses up to the end of a list element, or up to the first position outside brackets for
     /// which `ends` holds.
-    fn sqlparser_before<T>(
+    fn sqlparser_before<T: VisitMut>(
         &mut self,
         ends: impl Fn(usize) -> bool,
         parse: impl Fn(&mut Parser<'_>) -> Result<T, ParserError>,
@@ -233,39 +236,43 @@ impl<'a> TokenCursor<'a> {
         }
     }
 
-    fn sqlparser_until<T>(
+    fn sqlparser_until<T: VisitMut>(
         &mut self,
         end: usize,
         parse: impl FnOnce(&mut Parser<'_>) -> Result<T, ParserError>,
     ) -> Result<T> {
         let rest = &self.rest()[..end];
-        let beyond = self.rest().len() - end;
-        let dialect = PostgresDialect {
-            has_versions: rest.iter().any(|t| word(t).as_deref() == Some("system_time")),
-        };
+        let dialect = PostgresDialect::for_tokens(rest);
+        let tokens = ambiguous_queries::wrapped(rest);
+        let length = tokens.len();
         let mut parser = Parser::new(&dialect)
             .with_recursion_limit(RECURSION_LIMIT)
-            .with_tokens_with_locations(rest.to_vec());
+            .with_tokens_with_locations(tokens);
         match parse(&mut parser) {
-            Ok(tree) => {
-                // Count the unconsumed tokens: the parser's own index is that of the previous
-                // token, which needs a special case at the start.
-                let mut left = beyond;
-                while parser.next_token().token != Token::EOF {
-                    left += 1;
+            Ok(mut tree) => {
+                if length > end {
+                    ambiguous_queries::unwrap_all(&mut tree);
                 }
-                self.next = self.tokens.len() - left;
+                self.next += end - unconsumed(&parser, length);
                 Ok(tree)
             }
             Err(e) => Err(text::parser_error(
                 e,
                 rest,
-                parser.get_current_index(),
+                parser.get_current_token(),
                 self.positions,
                 self.text,
             )),
         }
     }
+}
+
+/// How many of the statement's tokens a parser of `length` tokens has left.
+fn unconsumed(parser: &Parser<'_>, length: usize) -> usize {
+    let left = parser.index()..length;
+    let wrappers =
+        left.clone().filter(|at| ambiguous_queries::is_marker(&parser.token_at(*at).token));
+    left.len() - WRAPPER_TOKENS * wrappers.count()
 }
 
 fn word(token: &TokenWithSpan) -> Option<String> {

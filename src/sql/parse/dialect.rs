@@ -1,16 +1,21 @@
 //! sqlparser's Postgres dialect with Postgres' precedence where the two differ.
 
+use super::ambiguous_queries;
+use super::infix::{self, is_computed_escape, is_l1_distance, signed_operator};
+use super::memo::OperandMemo;
+use eddyline_expr::cancellation;
 use sqlparser::ast::{BinaryOperator, DataType, Expr, Ident, TypedString, UnaryOperator};
 use sqlparser::dialect::{Dialect, PostgreSqlDialect, Precedence};
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
-use sqlparser::tokenizer::Token;
+use sqlparser::tokenizer::{Token, TokenWithSpan};
 use std::any::TypeId;
+use std::cell::Cell;
 
 const STOCK: PostgreSqlDialect = PostgreSqlDialect {};
 
 /// What binds tighter than a sign: brackets, `::` and the dot.
-const ABOVE_SIGNS: u8 = 120;
+pub(super) const ABOVE_SIGNS: u8 = 120;
 
 /// Words that name a column only after AS: gram.y's BareColLabel leaves them out.
 #[rustfmt::skip]
@@ -22,15 +27,26 @@ const NEEDS_AS: [Keyword; 38] = [
     Keyword::VARYING, Keyword::WHERE, Keyword::WINDOW, Keyword::WITH, Keyword::WITHIN, Keyword::WITHOUT, Keyword::YEAR,
 ];
 
-/// The PostgreSQL dialect with corrected precedence and additional expression syntax.
+/// The PostgreSQL dialect with corrected precedence and additional expression syntax. It has state,
+/// and serves one parser.
 #[derive(Debug, Default)]
 pub(crate) struct PostgresDialect {
     /// The statement contains SYSTEM_TIME. In other statements `at` and `before` may be table
     /// names.
-    pub has_versions: bool,
+    has_versions: bool,
+    memo: OperandMemo,
+    /// The next operand is left to sqlparser.
+    defers_prefix: Cell<bool>,
 }
 
-fn is_word(token: &Token, word: &str) -> bool {
+impl PostgresDialect {
+    pub fn for_tokens(tokens: &[TokenWithSpan]) -> Self {
+        let has_versions = tokens.iter().any(|token| is_word(&token.token, "system_time"));
+        PostgresDialect { has_versions, ..Self::default() }
+    }
+}
+
+pub(super) fn is_word(token: &Token, word: &str) -> bool {
     matches!(token, Token::Word(w) if w.quote_style.is_none() && w.value.eq_ignore_ascii_case(word))
 }
 
@@ -78,28 +94,6 @@ fn starts_query(parser: &Parser<'_>) -> bool {
     ["union", "intersect", "except", "limit", "offset", "fetch"]
         .iter()
         .any(|word| is_word(at(next), word))
-}
-
-/// ESCAPE before more than the one constant that sqlparser takes. It is parsed as an operator on
-/// the pattern.
-fn is_computed_escape(parser: &Parser<'_>) -> bool {
-    let [first, second, third] = parser.peek_tokens_ref().map(|token| &token.token);
-    is_word(first, "escape")
-        && matches!(
-            (second, third),
-            (Token::LParen, _)
-                | (Token::Word(_), Token::LParen)
-                | (_, Token::DoubleColon | Token::StringConcat)
-        )
-        && !is_word(second, "from")
-}
-
-/// `<+>`, which the tokenizer takes apart.
-fn is_l1_distance(parser: &Parser<'_>) -> bool {
-    matches!(
-        parser.peek_tokens_ref().map(|token| &token.token),
-        [Token::Lt, Token::Plus, Token::Gt]
-    )
 }
 
 /// Expressions of PostgreSQL that start with a word which sqlparser would take for a column or
@@ -158,29 +152,24 @@ fn keyword_prefix(parser: &mut Parser<'_>) -> Result<Option<Expr>, ParserError> 
     Ok(None)
 }
 
-/// An operator that consists of `<`, `>`, `=` and `-` cannot end in a sign, but the tokenizer reads
-/// `>-1` and `->-1` that way.
-fn signed_operator(token: &Token) -> Option<(BinaryOperator, UnaryOperator)> {
-    use BinaryOperator as B;
-    let Token::CustomBinaryOperator(written) = token else { return None };
-    let unsigned = written.strip_suffix(['-', '+'])?;
-    let op = [B::Arrow, B::LongArrow, B::Gt, B::GtEq, B::Lt, B::LtEq, B::NotEq]
-        .into_iter()
-        .find(|op| op.to_string() == unsigned)?;
-    Some((op, if written.ends_with('-') { UnaryOperator::Minus } else { UnaryOperator::Plus }))
-}
-
-/// The right operand of an operator of some precedence, after its sign was consumed.
-fn signed_operand(
-    parser: &mut Parser<'_>,
-    op: UnaryOperator,
-    precedence: u8,
-) -> Result<Expr, ParserError> {
-    let mut operand = Expr::UnaryOp { op, expr: Box::new(parser.parse_subexpr(ABOVE_SIGNS)?) };
-    while let Some(next) = Some(parser.get_next_precedence()?).filter(|next| *next > precedence) {
-        operand = parser.parse_infix(operand, next)?;
-    }
-    Ok(operand)
+/// An operand that sqlparser lacks or would parse differently. `-2 ^ 2` is 4: signs come before
+/// every operator.
+fn own_prefix(parser: &mut Parser<'_>) -> Result<Option<Expr>, ParserError> {
+    let other = STOCK.prec_value(Precedence::PgOther);
+    let (op, precedence) = match &parser.peek_token_ref().token {
+        Token::Minus => (UnaryOperator::Minus, ABOVE_SIGNS),
+        Token::Plus => (UnaryOperator::Plus, ABOVE_SIGNS),
+        Token::PGSquareRoot => (UnaryOperator::PGSquareRoot, other),
+        Token::PGCubeRoot => (UnaryOperator::PGCubeRoot, other),
+        Token::AtSign => (UnaryOperator::PGAbs, other),
+        Token::Tilde => (UnaryOperator::BitwiseNot, other),
+        token if ambiguous_queries::is_marker(token) => {
+            return ambiguous_queries::parse_operand(parser).map(Some);
+        }
+        _ => return keyword_prefix(parser),
+    };
+    parser.next_token();
+    Ok(Some(Expr::UnaryOp { op, expr: Box::new(parser.parse_subexpr(precedence)?) }))
 }
 
 macro_rules! as_stock {
@@ -206,109 +195,42 @@ impl Dialect for PostgresDialect {
         true
     }
 
+    /// With this, sqlparser would parse each argument twice.
+    fn supports_named_fn_args_with_expr_name(&self) -> bool {
+        false
+    }
+
     fn supports_table_versioning(&self) -> bool {
+        cancellation::point();
         self.has_versions
     }
 
-    /// `-2 ^ 2` is 4: signs come before every operator.
     fn parse_prefix(&self, parser: &mut Parser<'_>) -> Option<Result<Expr, ParserError>> {
-        let other = STOCK.prec_value(Precedence::PgOther);
-        let (op, precedence) = match parser.peek_token_ref().token {
-            Token::Minus => (UnaryOperator::Minus, ABOVE_SIGNS),
-            Token::Plus => (UnaryOperator::Plus, ABOVE_SIGNS),
-            Token::PGSquareRoot => (UnaryOperator::PGSquareRoot, other),
-            Token::PGCubeRoot => (UnaryOperator::PGCubeRoot, other),
-            Token::AtSign => (UnaryOperator::PGAbs, other),
-            Token::Tilde => (UnaryOperator::BitwiseNot, other),
-            _ => return keyword_prefix(parser).transpose(),
-        };
-        parser.next_token();
-        Some(
-            parser.parse_subexpr(precedence).map(|expr| Expr::UnaryOp { op, expr: Box::new(expr) }),
-        )
+        if self.defers_prefix.take() {
+            return None;
+        }
+        cancellation::point();
+        Some(self.memo.get_or_parse(parser, |parser| match own_prefix(parser)? {
+            Some(expr) => Ok(expr),
+            None => {
+                self.defers_prefix.set(true);
+                parser.parse_prefix()
+            }
+        }))
     }
 
-    /// `a IS DISTINCT FROM b AND c`: the right side ends before AND.
     fn parse_infix(
         &self,
         parser: &mut Parser<'_>,
         left: &Expr,
         precedence: u8,
     ) -> Option<Result<Expr, ParserError>> {
-        if is_word(&parser.peek_token_ref().token, "isnull") {
-            parser.next_token();
-            return Some(Ok(Expr::IsNull(Box::new(left.clone()))));
-        }
-        if parser.parse_keyword(Keyword::COLLATE) {
-            return Some(
-                parser
-                    .parse_object_name(false)
-                    .map(|collation| Expr::Collate { expr: Box::new(left.clone()), collation }),
-            );
-        }
-        if is_computed_escape(parser) {
-            parser.advance_token();
-            let (left, op) = (Box::new(left.clone()), BinaryOperator::Custom("ESCAPE".into()));
-            return Some(parser.parse_subexpr(precedence).map(|right| Expr::BinaryOp {
-                left,
-                op,
-                right: Box::new(right),
-            }));
-        }
-        if is_l1_distance(parser) {
-            (0..3).for_each(|_| parser.advance_token());
-            let (left, op) = (Box::new(left.clone()), BinaryOperator::Custom("<+>".into()));
-            return Some(parser.parse_subexpr(precedence).map(|right| Expr::BinaryOp {
-                left,
-                op,
-                right: Box::new(right),
-            }));
-        }
-        if let Some((op, sign)) = signed_operator(&parser.peek_token_ref().token) {
-            parser.advance_token();
-            return Some(signed_operand(parser, sign, precedence).map(|right| Expr::BinaryOp {
-                left: Box::new(left.clone()),
-                op,
-                right: Box::new(right),
-            }));
-        }
-        // The parser takes ANY and ALL behind comparisons only.
-        if let [
-            op @ (Token::CustomBinaryOperator(_)
-            | Token::ShiftLeft
-            | Token::ShiftRight
-            | Token::Overlap),
-            word,
-            Token::LParen,
-        ] = parser.peek_tokens_ref().map(|token| &token.token)
-            && ["any", "some", "all"].iter().any(|name| is_word(word, name))
-        {
-            let (left, compare_op, is_all) = (
-                Box::new(left.clone()),
-                BinaryOperator::Custom(op.to_string()),
-                is_word(word, "all"),
-            );
-            parser.advance_token();
-            parser.advance_token();
-            return Some(parser.parse_prefix().map(Box::new).map(|right| match is_all {
-                true => Expr::AllOp { left, compare_op, right },
-                false => Expr::AnyOp { left, compare_op, right, is_some: false },
-            }));
-        }
-        let not =
-            parser.parse_keywords(&[Keyword::IS, Keyword::NOT, Keyword::DISTINCT, Keyword::FROM]);
-        if !not && !parser.parse_keywords(&[Keyword::IS, Keyword::DISTINCT, Keyword::FROM]) {
-            return None;
-        }
-        let left = Box::new(left.clone());
-        Some(parser.parse_subexpr(precedence).map(|right| match not {
-            true => Expr::IsNotDistinctFrom(left, Box::new(right)),
-            false => Expr::IsDistinctFrom(left, Box::new(right)),
-        }))
+        infix::parse(parser, left, precedence)
     }
 
     /// Regular expressions and `OPERATOR(...)` are operators like all others, not comparisons.
     fn get_next_precedence(&self, parser: &Parser<'_>) -> Option<Result<u8, ParserError>> {
+        cancellation::point();
         if signed_operator(&parser.peek_token_ref().token)
             .is_some_and(|(op, _)| !matches!(op, BinaryOperator::Arrow | BinaryOperator::LongArrow))
         {
@@ -357,6 +279,7 @@ impl Dialect for PostgresDialect {
     }
 
     fn is_identifier_start(&self, ch: char) -> bool {
+        cancellation::point();
         STOCK.is_identifier_start(ch)
     }
 
@@ -398,7 +321,6 @@ impl Dialect for PostgresDialect {
         supports_listen_notify
         supports_load_extension
         supports_named_fn_args_with_colon_operator
-        supports_named_fn_args_with_expr_name
         supports_nested_comments
         supports_notnull_operator
         supports_numeric_literal_underscores

@@ -31,7 +31,7 @@ pub const MAX_ITEMS: usize = 1664;
 pub const MAX_COLUMNS: usize = 1600;
 
 /// Maximum parts of a dotted name. It exceeds what any valid name has.
-const MAX_PARTS: usize = 16;
+pub(super) const MAX_PARTS: usize = 16;
 
 /// Tables that one SELECT may join: the planner's work grows with their cube.
 const MAX_JOINS: usize = 200;

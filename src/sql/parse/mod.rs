@@ -6,6 +6,7 @@
 //! have Postgres' wording and a position in the whole text.
 
 mod alter;
+mod ambiguous_queries;
 mod array_parameters;
 mod balance;
 mod bulk_insert;
@@ -22,9 +23,13 @@ mod feed;
 mod fields;
 mod functions;
 mod index;
+mod infix;
 mod limits;
 mod locking;
+mod memo;
 pub mod nested_types;
+#[cfg(test)]
+mod nesting_tests;
 mod objects;
 mod options;
 mod privileges;
@@ -78,6 +83,7 @@ pub(crate) use words::SqlWords;
 use crate::statement::{
     AdminCommand, CursorOptions, FeedDestination, FetchDirection, ParsedStatement,
 };
+use eddyline_expr::cancellation;
 use eddyline_protocol::RelationKind;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, ObjectName, Statement};
@@ -254,6 +260,7 @@ fn parse_statements(text: &str) -> Result<Vec<ParsedStatement>> {
     let mut statements = Vec::new();
     let mut rest = tokens.as_slice();
     while !rest.is_empty() {
+        cancellation::point();
         let end = rest.iter().position(|t| t.token == Token::SemiColon).unwrap_or(rest.len());
         let one = &rest[..end];
         if !one.is_empty() {
@@ -312,7 +319,7 @@ fn parse_tree(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
     } else if c.at_words(&["explain"]) {
         return parse_explain(c);
     } else if c.eat_words(&["verify", "materialized", "view"]) {
-        return Ok(StatementTree::Verify { view: c.sqlparser(|p| p.parse_object_name(false))? });
+        return Ok(StatementTree::Verify { view: c.object_name()? });
     } else if let Some(tree) = transaction::parse(c)? {
         return Ok(StatementTree::Transaction(tree));
     } else if c.at_words(&["prepare"]) {
@@ -434,9 +441,7 @@ fn parse_explain(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
         return Err(c.refuse("EXPLAIN ANALYZE in format JSON"));
     }
     if analyze && (c.eat_words(&["materialized", "view"]) || c.eat_words(&["sink"])) {
-        return Ok(StatementTree::ExplainJob {
-            name: c.sqlparser(|p| p.parse_object_name(false))?,
-        });
+        return Ok(StatementTree::ExplainJob { name: c.object_name()? });
     }
     let inner = parse_inner(c)?;
     Ok(StatementTree::Explain { inner: Box::new(inner), analyze, json })
@@ -458,7 +463,7 @@ fn parse_prepare(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
     let mut types = Vec::new();
     if c.eat(&Token::LParen) {
         loop {
-            types.push(c.sqlparser(|p| p.parse_data_type())?);
+            types.push(c.sqlparser_element(|p| p.parse_data_type())?);
             if !c.eat(&Token::Comma) {
                 break;
             }

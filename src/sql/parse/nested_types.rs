@@ -1,6 +1,7 @@
 //! RisingWave's `STRUCT<a INT, ..>` and `MAP(key, value)`, which sqlparser lacks in this dialect.
 //! Each becomes one quoted name.
 
+use eddyline_expr::cancellation;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 /// Starts such a name and separates its parts: the keyword, then the names and types of the fields,
@@ -25,6 +26,7 @@ pub(super) fn collapsed(keyword: &str, rest: &[TokenWithSpan]) -> Option<(usize,
     let (mut depth, mut name, mut starts_field) =
         (1, format!("{SEPARATOR}{keyword}{SEPARATOR}"), keyword == "struct");
     for (at, TokenWithSpan { token, .. }) in rest.iter().enumerate().skip(1) {
+        cancellation::point();
         let text = match token {
             Token::Word(word) if std::mem::take(&mut starts_field) => {
                 name += &super::fold(&word.value, word.quote_style.is_some());

@@ -99,7 +99,7 @@ pub(crate) fn near(token: Option<&TokenWithSpan>, positions: &TextPositions, tex
 pub(crate) fn parser_error(
     error: ParserError,
     tokens: &[TokenWithSpan],
-    current: usize,
+    current: &TokenWithSpan,
     positions: &TextPositions,
     text: &str,
 ) -> Error {
@@ -118,7 +118,7 @@ pub(crate) fn parser_error(
         Some((line, column)) => {
             tokens.iter().find(|t| t.span.start.line == line && t.span.start.column == column)
         }
-        None => tokens.get(current),
+        None => Some(current).filter(|current| current.token != Token::EOF),
     };
     near(token, positions, text)
 }

@@ -1,7 +1,8 @@
 //! PostgreSQL syntax that sqlparser lacks, rewritten in the tokens. What has no equivalent is
 //! carried by a name that starts with a control character.
 
-use super::{TextPositions, nested_types, traversal, word};
+use super::{MAX_RELATIONS, TextPositions, nested_types, too_deep, traversal, word};
+use eddyline_expr::cancellation;
 use eddyline_types::{Error, Result};
 use sqlparser::ast::{AccessExpr, AssignmentTarget, BinaryOperator, Expr, MergeAction};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
@@ -335,6 +336,21 @@ impl TokenSite<'_> {
     }
 }
 
+/// An option such as `timestamptz.handling.mode => ..` becomes one name.
+fn dotted_argument_name(site: &TokenSite<'_>) -> Replacement {
+    let ("(" | ",", Token::Word(_)) = (site.before(), &site.token.token) else { return None };
+    let is_part = |pair: &&[TokenWithSpan]| {
+        matches!((&pair[0].token, &pair[1].token), (Token::Period, Token::Word(_)))
+    };
+    let length = 2 * site.rest.chunks_exact(2).take_while(is_part).count();
+    if length == 0 || !matches!(site.rest.get(length)?.token, Token::RArrow | Token::Assignment) {
+        return None;
+    }
+    let parts = [site.token].into_iter().chain(&site.rest[..length]);
+    let name: String = parts.map(|part| part.token.to_string().to_lowercase()).collect();
+    Some((length + 1, vec![mark(&name)]))
+}
+
 /// The tokens written so far, and the brackets that are open in them.
 #[derive(Default)]
 struct TokenRewriter {
@@ -349,6 +365,12 @@ impl TokenRewriter {
         let next_is_name = matches!(site.rest, [TokenWithSpan { token: Token::Word(_), .. }, ..]);
         let by_rule = rule(site.before(), ahead, next_is_name, &mut self.bracket);
         self.bracket.nest_joins(site.behind, ahead, &mut self.out);
+        if self.bracket.open_joins.len() > MAX_RELATIONS {
+            return Err(too_deep());
+        }
+        if let Some(name) = dotted_argument_name(site) {
+            return Ok(Some(name));
+        }
         Ok(match (site.before(), ahead) {
             (_, ["struct", "<", ..] | ["map", "(", ..]) => {
                 let opener = self
@@ -477,6 +499,7 @@ pub(super) fn rewritten(
         TokenRewriter { out: Vec::with_capacity(tokens.len()), ..TokenRewriter::default() };
     let mut rest = tokens.into_iter();
     while let Some(token) = rest.next() {
+        cancellation::point();
         let (behind, ahead) = words.split_at(words.len() - rest.len() - 1);
         let site = TokenSite { token: &token, rest: rest.as_slice(), behind, ahead, positions };
         let Some((count, new)) = rewriter.replacement(&site)? else {

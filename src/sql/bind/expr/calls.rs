@@ -1,7 +1,7 @@
 //! Function calls: their syntax, which kind of function a name means, and overload resolution.
 
 use super::{TypeDetail, TypedExpr};
-use crate::bind::names::{SYSTEM_SCHEMAS, folded};
+use crate::bind::names::{SYSTEM_SCHEMAS, folded, is_string};
 use crate::bind::output;
 use crate::bind::query::{QueryBinder, refuse, unsupported};
 use arrow::datatypes::{DataType, Field, FieldRef};
@@ -138,11 +138,10 @@ fn argument(arg: &FunctionArg) -> Result<(Option<String>, Cow<'_, Sql>)> {
         || Error::user(SqlState::SYNTAX_ERROR, format!("syntax error at or near \"{arg}\""));
     let (name, value) = match arg {
         FunctionArg::Unnamed(value) => (None, value),
-        FunctionArg::Named { name, arg, operator: _ }
-        | FunctionArg::ExprNamed { name: Sql::Identifier(name), arg, operator: _ } => {
+        FunctionArg::Named { name, arg, operator: _ } if !is_string(name) => {
             (Some(folded(name)), arg)
         }
-        FunctionArg::ExprNamed { .. } => return Err(invalid()),
+        FunctionArg::Named { .. } | FunctionArg::ExprNamed { .. } => return Err(invalid()),
     };
     match value {
         FunctionArgExpr::Expr(expr) => Ok((name, Cow::Borrowed(expr))),

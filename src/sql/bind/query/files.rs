@@ -4,7 +4,7 @@ use super::from::scan;
 use super::scope::FromItem;
 use super::{QueryBinder, refuse};
 use crate::bind::expr::{TypeDetail, constant};
-use crate::bind::names::folded;
+use crate::bind::names::{folded, is_string};
 use crate::bind::{connections, types};
 use arrow::datatypes::DataType;
 use eddyline_protocol::ConnectorSpec;
@@ -77,12 +77,8 @@ impl QueryBinder<'_> {
         for arg in args {
             let (name, value) = match arg {
                 FunctionArg::Unnamed(value) => ("path".to_owned(), value),
-                FunctionArg::Named { name, arg, .. }
-                | FunctionArg::ExprNamed { name: ast::Expr::Identifier(name), arg, .. } => {
-                    (folded(name), arg)
-                }
-                // The option `null` is a keyword.
-                FunctionArg::ExprNamed { name, arg, .. } => (name.to_string().to_lowercase(), arg),
+                FunctionArg::Named { name, arg, .. } if !is_string(name) => (folded(name), arg),
+                FunctionArg::Named { .. } | FunctionArg::ExprNamed { .. } => return Err(usage()),
             };
             let FunctionArgExpr::Expr(value) = value else { return Err(usage()) };
             if matches!(value, ast::Expr::BinaryOp { op: ast::BinaryOperator::Eq, .. }) {

@@ -4,7 +4,7 @@
 use super::scope::{FromItem, ScopeColumn};
 use super::{QueryBinder, RowOrder, plans};
 use crate::bind::expr::{TypedExpr, call_syntax, constant, plain_arguments};
-use crate::bind::names::folded;
+use crate::bind::names::{folded, is_string};
 use arrow::datatypes::DataType;
 use datafusion::logical_expr::expr::WindowFunction;
 use datafusion::logical_expr::{Expr, lit};
@@ -22,12 +22,9 @@ const USAGE: &str = "Use TUMBLE(table, column, size [, offset]), HOP(table, colu
 /// The value of the argument `timezone => ..`.
 fn zone_argument(arg: &FunctionArg) -> Option<&ast::Expr> {
     match arg {
-        FunctionArg::Named { name, arg: FunctionArgExpr::Expr(value), .. }
-        | FunctionArg::ExprNamed {
-            name: ast::Expr::Identifier(name),
-            arg: FunctionArgExpr::Expr(value),
-            ..
-        } => (folded(name) == "timezone").then_some(value),
+        FunctionArg::Named { name, arg: FunctionArgExpr::Expr(value), .. } if !is_string(name) => {
+            (folded(name) == "timezone").then_some(value)
+        }
         _ => None,
     }
 }
