@@ -172,6 +172,12 @@ impl Decorrelator {
         Ok(())
     }
 
+    /// Decorrelates within a subquery. What that joins is counted with the subquery.
+    fn subquery(&mut self, plan: Arc<LogicalPlan>) -> DfResult<LogicalPlan> {
+        let copied = self.copied;
+        self.plan(Arc::unwrap_or_clone(plan)).inspect(|_| self.copied = copied)
+    }
+
     fn outer(&self, plan: LogicalPlan) -> DfResult<OuterQuery> {
         let is_shared = self.shares_volatile
             && shared::is_volatile(&plan)

@@ -49,6 +49,15 @@ struct AnyComparison {
     plan: LogicalPlan,
 }
 
+/// DataFusion's validation of a plan takes exponential time in the depth of its subqueries.
+const MAX_KEPT_DEPTH: usize = 3;
+
+/// Whether the plan has `depth` levels of scalar subqueries.
+fn has_nested_subqueries(plan: &LogicalPlan, depth: usize) -> bool {
+    let is_deep = |part: &Expr| matches!(part, Expr::ScalarSubquery(s) if has_nested_subqueries(&s.subquery, depth - 1));
+    depth == 0 || any_expression(plan, &mut |expr| expr.has(is_deep)).unwrap_or(true)
+}
+
 impl Decorrelator {
     /// The expression without subqueries; what they give are new columns of `input`.
     pub(super) fn value(&mut self, expr: Expr, input: &mut OuterQuery) -> DfResult<Expr> {
@@ -56,7 +65,7 @@ impl Decorrelator {
             Ok(Transformed::yes(match e {
                 Expr::ScalarSubquery(s) => self.scalar(s, input)?,
                 Expr::Exists(e) => {
-                    let plan = self.plan(Arc::unwrap_or_clone(e.subquery.subquery))?;
+                    let plan = self.subquery(e.subquery.subquery)?;
                     let rows = ExistsPlans::of(plan)?;
                     let found = self.any_row(rows.equal, input)?;
                     let unknown =
@@ -64,7 +73,7 @@ impl Decorrelator {
                     not(three_valued(found, unknown), e.negated)
                 }
                 Expr::SetComparison(s) => {
-                    let plan = self.plan(Arc::unwrap_or_clone(s.subquery.subquery))?;
+                    let plan = self.subquery(s.subquery.subquery)?;
                     let (op, negated) = quantified(s.op, &s.quantifier)?;
                     not(self.is_member(AnyComparison { left: *s.expr, op, plan }, input)?, negated)
                 }
@@ -86,7 +95,7 @@ impl Decorrelator {
             Expr::Not(inner) => self.condition(*inner, !negated, input),
             Expr::Exists(e) => {
                 let negated = negated != e.negated;
-                let rows = ExistsPlans::of(self.plan(Arc::unwrap_or_clone(e.subquery.subquery))?)?;
+                let rows = ExistsPlans::of(self.subquery(e.subquery.subquery)?)?;
                 let plan = some_rows(rows.not_unequal.filter(|_| negated).unwrap_or(rows.equal));
                 let detached = self.detach(plan, Vec::new(), input, false)?;
                 if detached.conditions.is_empty() {
@@ -101,7 +110,7 @@ impl Decorrelator {
                 Ok(None)
             }
             Expr::SetComparison(s) => {
-                let plan = self.plan(Arc::unwrap_or_clone(s.subquery.subquery))?;
+                let plan = self.subquery(s.subquery.subquery)?;
                 let left = self.value(*s.expr, input)?;
                 let (op, flipped) = quantified(s.op, &s.quantifier)?;
                 self.membership(AnyComparison { left, op, plan }, negated != flipped, input)
@@ -190,11 +199,13 @@ impl Decorrelator {
 
     /// Whether a subquery with one value is left as it is.
     fn stays(&self, plan: &LogicalPlan) -> DfResult<bool> {
-        Ok(self.keep_constants && !any_expression(plan, &mut |e| e.contains_outer())?)
+        Ok(self.keep_constants
+            && !any_expression(plan, &mut |e| e.contains_outer())?
+            && !has_nested_subqueries(plan, MAX_KEPT_DEPTH))
     }
 
     fn scalar(&mut self, subquery: Subquery, input: &mut OuterQuery) -> DfResult<Expr> {
-        let plan = self.plan(Arc::unwrap_or_clone(subquery.subquery))?;
+        let plan = self.subquery(subquery.subquery)?;
         let value = output(&plan)?;
         if self.stays(&plan)? {
             return Ok(Expr::ScalarSubquery(Subquery {
