@@ -9,6 +9,7 @@
 use crate::blocking::LikePatterns;
 use crate::encode::{decode, positional_schema};
 use crate::errors::{from_datafusion, is_row_error};
+use crate::let_binding::{HiddenCalls, bind_in_coalesce};
 use crate::memory;
 use crate::walk::WalkTree;
 use crate::windows::narrowed;
@@ -66,7 +67,7 @@ pub fn executable(expr: Expr) -> datafusion::common::Result<Expr> {
             Some("UTC".into()),
         )
     });
-    let replaced = expr.map_up(|expr| {
+    let replaced = bind_in_coalesce(expr, HiddenCalls::All)?.data.map_up(|expr| {
         Ok(match expr {
             Expr::ScalarFunction(call) if call.func.name() == "now" => {
                 Transformed::yes(Expr::Literal(now.clone(), None))

@@ -45,16 +45,17 @@ pub fn positional(expr: &Expr, schema: &DFSchema) -> Result<Expr> {
     Ok(renamed.map_err(from_datafusion)?.data)
 }
 
+pub(crate) fn too_deep() -> Error {
+    Error::user(SqlState::STATEMENT_TOO_COMPLEX, "an expression is nested too deeply")
+        .with_hint("Split it into several columns of a subquery.")
+}
+
 /// Encodes an expression whose columns are named by position already.
 pub fn encode_positional(expr: &Expr) -> Result<Vec<u8>> {
+    let expr = crate::let_binding::inlined(expr.clone()).map_err(from_datafusion)?;
     let body = expr.to_bytes().map_err(|e| {
         let text = e.to_string();
-        if text.contains("recursion limit") {
-            Error::user(SqlState::STATEMENT_TOO_COMPLEX, "an expression is nested too deeply")
-                .with_hint("Split it into several columns of a subquery.")
-        } else {
-            from_datafusion(e)
-        }
+        if text.contains("recursion limit") { too_deep() } else { from_datafusion(e) }
     })?;
     let mut bytes = Vec::with_capacity(body.len() + 1);
     bytes.push(LAYOUT);

@@ -129,6 +129,7 @@ pub(crate) fn may_fail(expr: &Expr) -> bool {
             (Some(Arithmetic::Divide | Arithmetic::Modulo | Arithmetic::Power), _) => true,
             _ => {
                 as_cast(e).is_some_and(|(_, to)| to != DataType::Utf8)
+                    || crate::let_binding::body_of(e).is_some_and(may_fail)
                     || f.name().starts_with(ROUTINE_PREFIX)
                     || PARTIAL
                         .split(' ')

@@ -34,6 +34,7 @@ pub mod guard;
 pub mod index_terms;
 pub mod intervals;
 mod legacy;
+pub mod let_binding;
 pub mod like_escape;
 pub mod memory;
 pub mod operators;

@@ -4,15 +4,18 @@
 //! `tests/it/conformance.rs` compares the results of queries with and without each optional rule.
 
 mod date_bounds;
+mod filter_growth;
 mod null_safe_joins;
 mod security_barrier;
 
+use crate::let_binding::{HiddenCalls, bind_in_coalesce, is_coalesce};
 use crate::walk::WalkTree;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, FunctionalDependencies, NullEquality, Result};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion::logical_expr::{
-    Aggregate, BinaryExpr, Distinct, Expr, LogicalPlan, Operator, Projection,
+    Aggregate, BinaryExpr, Distinct, Expr, Filter, LogicalPlan, Operator, Projection,
 };
 use datafusion::optimizer::{ApplyOrder, Optimizer, OptimizerConfig, OptimizerRule};
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
@@ -113,9 +116,10 @@ impl OptimizerRule for GuardedRule {
         plan: LogicalPlan,
         config: &dyn OptimizerConfig,
     ) -> Result<Transformed<LogicalPlan>> {
+        crate::cancellation::point();
         match (self.name(), plan) {
             ("push_down_filter", plan) if security_barrier::is_filtered(&plan) => {
-                security_barrier::push_leakproof(plan, |plan| self.0.rewrite(plan, config))
+                push_only(plan, security_barrier::is_leakproof, |plan| self.0.rewrite(plan, config))
             }
             ("eliminate_cross_join", plan) => {
                 self.0.rewrite(null_safe_joins::fenced(plan)?, config)
@@ -131,6 +135,9 @@ impl OptimizerRule for GuardedRule {
             }
             // It would move a constant condition below the aggregate.
             ("push_down_filter", plan) if filters_total(&plan) => Ok(Transformed::no(plan)),
+            ("push_down_filter", plan) if filter_growth::would_grow(&plan) => {
+                push_only(plan, filter_growth::is_small, |plan| self.0.rewrite(plan, config))
+            }
             // These two trust functional dependencies, which DataFusion keeps through Unnest and
             // outer joins.
             ("replace_distinct_aggregate", LogicalPlan::Distinct(Distinct::All(input)))
@@ -150,12 +157,18 @@ impl OptimizerRule for GuardedRule {
                 Ok(Transformed::no(plan))
             }
             ("simplify_expressions", plan) => {
+                let bound = match config.query_execution_start_time() {
+                    Some(_) => |expr| bind_in_coalesce(expr, HiddenCalls::All),
+                    // The plan of a view.
+                    None => |expr| bind_in_coalesce(expr, HiddenCalls::Pure),
+                };
+                let plan = with_expressions(plan, is_coalesce, bound)?.data;
                 let Transformed { data, transformed: is_shielded, .. } =
-                    with_expressions(plan, shielded)?;
+                    with_expressions(plan, may_become_list, shielded)?;
                 let simplified =
                     self.0.rewrite(data, config)?.transform_data(date_bounds::without_casts)?;
                 if is_shielded {
-                    with_expressions(simplified.data, unshielded)
+                    with_expressions(simplified.data, is_shield, unshielded)
                 } else {
                     Ok(simplified)
                 }
@@ -163,6 +176,29 @@ impl OptimizerRule for GuardedRule {
             (_, plan) => self.0.rewrite(plan, config),
         }
     }
+}
+
+/// Gives the chosen conditions of a stack of filters to `push`, and keeps the others above its
+/// input.
+fn push_only(
+    plan: LogicalPlan,
+    is_chosen: fn(&Expr, &LogicalPlan) -> bool,
+    push: impl FnOnce(LogicalPlan) -> Result<Transformed<LogicalPlan>>,
+) -> Result<Transformed<LogicalPlan>> {
+    let mut conditions = Vec::new();
+    let mut input = &plan;
+    while let LogicalPlan::Filter(filter) = input {
+        conditions.splice(..0, split_conjunction_owned(filter.predicate.clone()));
+        input = &filter.input;
+    }
+    let (chosen, kept): (Vec<Expr>, Vec<Expr>) =
+        conditions.into_iter().partition(|condition| is_chosen(condition, input));
+    let Some(chosen) = conjunction(chosen) else { return Ok(Transformed::no(plan)) };
+    let pushed = push(LogicalPlan::Filter(Filter::try_new(chosen, Arc::new(input.clone()))?))?.data;
+    Ok(Transformed::yes(match conjunction(kept) {
+        Some(kept) => LogicalPlan::Filter(Filter::try_new(kept, Arc::new(pushed))?),
+        None => pushed,
+    }))
 }
 
 /// Whether filters read an aggregate that returns a row for empty input.
@@ -211,15 +247,15 @@ fn without_dependencies(mut plan: LogicalPlan) -> Result<Transformed<LogicalPlan
 /// An alias, which the simplifier does not look through.
 const SHIELD: &str = "\u{1}shield";
 
+/// Rewrites the expressions that have a part for which `is_meant` holds.
 fn with_expressions(
     plan: LogicalPlan,
+    is_meant: fn(&Expr) -> bool,
     rewrite: fn(Expr) -> Result<Transformed<Expr>>,
 ) -> Result<Transformed<LogicalPlan>> {
     let names = NamePreserver::new(&plan);
     plan.map_expressions(|expr| {
-        if !expr.has(|part| may_become_list(part) || is_shield(part))
-            || matches!(expr, Expr::GroupingSet(_))
-        {
+        if !expr.has(is_meant) || matches!(expr, Expr::GroupingSet(_)) {
             return Ok(Transformed::no(expr));
         }
         let name = names.save(&expr);

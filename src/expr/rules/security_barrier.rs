@@ -4,11 +4,8 @@
 //! A condition that can fail would otherwise show the values of hidden rows in its error message.
 
 use crate::bound::SECURITY_BARRIER;
-use datafusion::common::tree_node::Transformed;
-use datafusion::common::{Column, Result};
-use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
-use datafusion::logical_expr::{BinaryExpr, Expr, Filter, LogicalPlan, Operator};
-use std::sync::Arc;
+use datafusion::common::Column;
+use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
 
 /// Whether the plan is a filter over a security barrier.
 pub(super) fn is_filtered(plan: &LogicalPlan) -> bool {
@@ -17,31 +14,8 @@ pub(super) fn is_filtered(plan: &LogicalPlan) -> bool {
         || is_filtered(&filter.input)
 }
 
-/// Gives the leakproof conditions of such filters to `push`, and keeps the others above the
-/// barrier.
-pub(super) fn push_leakproof(
-    plan: LogicalPlan,
-    push: impl FnOnce(LogicalPlan) -> Result<Transformed<LogicalPlan>>,
-) -> Result<Transformed<LogicalPlan>> {
-    let mut conditions = Vec::new();
-    let mut barrier = &plan;
-    while let LogicalPlan::Filter(filter) = barrier {
-        conditions.splice(..0, split_conjunction_owned(filter.predicate.clone()));
-        barrier = &filter.input;
-    }
-    let (leakproof, kept): (Vec<Expr>, Vec<Expr>) =
-        conditions.into_iter().partition(|condition| is_leakproof(condition, barrier));
-    let Some(leakproof) = conjunction(leakproof) else { return Ok(Transformed::no(plan)) };
-    let pushed =
-        push(LogicalPlan::Filter(Filter::try_new(leakproof, Arc::new(barrier.clone()))?))?.data;
-    Ok(Transformed::yes(match conjunction(kept) {
-        Some(kept) => LogicalPlan::Filter(Filter::try_new(kept, Arc::new(pushed))?),
-        None => pushed,
-    }))
-}
-
 /// Comparisons of stored columns and constants cannot fail.
-fn is_leakproof(condition: &Expr, input: &LogicalPlan) -> bool {
+pub(super) fn is_leakproof(condition: &Expr, input: &LogicalPlan) -> bool {
     let check = |part: &Expr| is_leakproof(crate::ordering::without_canonical(part), input);
     match condition {
         Expr::Literal(..) | Expr::Placeholder(_) => true,

@@ -6,6 +6,7 @@ use arrow::datatypes::DataType;
 use datafusion::logical_expr::{Expr, Operator, binary_expr, lit};
 use eddyline_expr::casts;
 use eddyline_expr::errors::from_datafusion;
+use eddyline_expr::let_binding::{self, is_large};
 use eddyline_expr::operators::no_operator;
 use eddyline_expr::ordering::without_canonical;
 use eddyline_expr::pg_types::NUMERIC;
@@ -151,7 +152,10 @@ impl QueryBinder<'_> {
             rest = field(strict, at)?.or(field(Operator::Eq, at)?.and(rest));
         }
         // Implied, and gives a key range.
-        Ok(field(weak, 0)?.and(rest))
+        let test = field(weak, 0)?.and(rest);
+        let operands: Vec<&Expr> = left.iter().chain(right).map(|field| &field.expr).collect();
+        let has_large = operands.iter().any(|operand| is_large(operand));
+        Ok(if has_large { let_binding::bind(test, &operands) } else { test })
     }
 
     /// A row is null if all its fields are, and not null if none is.
@@ -208,11 +212,15 @@ impl QueryBinder<'_> {
             let above = self.compare(Operator::GtEq, value.clone(), low.clone())?;
             Ok::<_, Error>(above.and(self.compare(Operator::LtEq, value.clone(), high.clone())?))
         };
-        Ok(TypedExpr::boolean(if is_symmetric {
+        let test = if is_symmetric {
             within(&low, &high)?.or(within(&high, &low)?)
         } else {
             within(&low, &high)?
-        }))
+        };
+        let operands = [&value.expr, &low.expr, &high.expr];
+        let copied = if is_symmetric { &operands[..] } else { &operands[..1] };
+        let has_large = copied.iter().any(|operand| is_large(operand));
+        Ok(TypedExpr::boolean(if has_large { let_binding::bind(test, &operands) } else { test }))
     }
 
     /// `left symbol ANY (right)`, or ALL.

@@ -18,10 +18,6 @@ use sqlparser::ast::{OrderByExpr, OrderByOptions};
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// Operators and calls in one expression. Constructs that repeat an operand double it at each level
-/// of nesting.
-const MAX_NODES: usize = 200_000;
-
 #[derive(Clone)]
 pub struct TypedExpr {
     pub expr: Expr,
@@ -274,7 +270,11 @@ impl TypedExpr {
     }
 
     pub(super) fn within_limits(self) -> Result<Self> {
-        if self.is_larger_than(MAX_NODES) { Err(crate::parse::too_deep()) } else { Ok(self) }
+        if self.is_larger_than(eddyline_expr::let_binding::MAX_OPERATORS) {
+            Err(crate::parse::too_deep())
+        } else {
+            Ok(self)
+        }
     }
 }
 

@@ -1,0 +1,267 @@
+//! Let bindings, which evaluate an operand once.
+//!
+//! An expression is a tree, so COALESCE and BETWEEN copy their operand. Nested, they would double
+//! at each level, and the copies of a volatile call would differ. Such an operand becomes the
+//! argument of a function whose body is the rest. Others are still copied, because the optimizer
+//! cannot see into the body.
+
+use crate::compiled::{CompiledExpr, into_column};
+use crate::encode::{column_name, positional_schema, too_deep};
+use crate::functions::{BOUND_CHAT, CHAT, EMBEDDING};
+use crate::guard::{ROUTINE_PREFIX, guarded};
+use crate::walk::WalkTree;
+use arrow::array::RecordBatch;
+use arrow::datatypes::{DataType, Field, FieldRef, Schema};
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::{Column, DataFusionError, Result, internal_err};
+use datafusion::logical_expr::{
+    ColumnarValue, Expr, ExprSchemable, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF,
+    ScalarUDFImpl, Signature, Volatility,
+};
+use eddyline_types::Error;
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+
+/// Operators and calls in an operand that is still copied.
+const MAX_COPIED: usize = 64;
+
+/// The same in one expression.
+pub const MAX_OPERATORS: usize = 200_000;
+
+pub(crate) fn is_coalesce(expr: &Expr) -> bool {
+    matches!(expr, Expr::ScalarFunction(call) if call.name() == "coalesce" && call.args.len() > 1)
+}
+
+/// The operators and calls of an expression once COALESCE has become CASE, or `limit` if there are
+/// more.
+pub(crate) fn expanded_size(expr: &Expr, limit: usize) -> usize {
+    let mut size = 0;
+    expr.has(|part| {
+        size += usize::from(!matches!(part, Expr::Literal(..) | Expr::Column(_)));
+        if let (true, Expr::ScalarFunction(call)) = (is_coalesce(part), part) {
+            for copied in &call.args[..call.args.len() - 1] {
+                size += if size < limit { expanded_size(copied, limit - size) } else { 0 };
+            }
+        }
+        size >= limit
+    });
+    size.min(limit)
+}
+
+pub fn is_large(operand: &Expr) -> bool {
+    expanded_size(operand, MAX_COPIED + 1) > MAX_COPIED
+}
+
+/// Which calls a body may hide from later passes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum HiddenCalls {
+    /// Immutable built-in functions. The planner of a view gives others an operator of their own.
+    Pure,
+    All,
+}
+
+/// `expr` with each of the `operands` evaluated once, for all rows. It is returned unchanged if the
+/// rest has anything that must stay visible, such as a column or a subquery.
+pub fn bind(expr: Expr, operands: &[&Expr]) -> Expr {
+    // Two such calls are equal, but their values are not.
+    let is_ambiguous =
+        |at: usize| operands[at].is_volatile() && operands[..at].contains(&operands[at]);
+    let mut args = Vec::new();
+    let is_operand = |part: &Expr| operands.contains(&part);
+    match abstracted(expr.clone(), &is_operand, HiddenCalls::Pure, &mut args) {
+        Some(body) if !args.is_empty() && !(0..operands.len()).any(is_ambiguous) => {
+            LetFunction::call(body, args)
+        }
+        _ => expr,
+    }
+}
+
+fn variable(position: usize) -> Expr {
+    Expr::Column(Column::new_unqualified(column_name(position)))
+}
+
+/// Replaces operands and parameters by variables, and adds them to `args`.
+fn abstracted(
+    expr: Expr,
+    is_operand: &dyn Fn(&Expr) -> bool,
+    hidden: HiddenCalls,
+    args: &mut Vec<Expr>,
+) -> Option<Expr> {
+    let mut is_closed = true;
+    let body = expr.transform_down(|part| {
+        if matches!(part, Expr::Literal(..)) {
+            return Ok(Transformed::no(part));
+        }
+        if !matches!(part, Expr::Placeholder(_)) && !is_operand(&part) {
+            is_closed &= may_be_hidden(&part, hidden);
+            return Ok(Transformed::no(part));
+        }
+        let position = args.iter().position(|arg| *arg == part).unwrap_or_else(|| {
+            args.push(part);
+            args.len() - 1
+        });
+        Ok(Transformed::new(variable(position), true, TreeNodeRecursion::Jump))
+    });
+    body.ok().filter(|_| is_closed).map(|body| body.data)
+}
+
+fn may_be_hidden(node: &Expr, hidden: HiddenCalls) -> bool {
+    match node {
+        Expr::ScalarFunction(call) => {
+            hidden == HiddenCalls::All
+                || call.func.signature().volatility == Volatility::Immutable
+                    && ![EMBEDDING, CHAT, BOUND_CHAT].contains(&call.name())
+        }
+        Expr::BinaryExpr(_)
+        | Expr::Not(_)
+        | Expr::Negative(_)
+        | Expr::IsNull(_)
+        | Expr::IsNotNull(_)
+        | Expr::IsTrue(_)
+        | Expr::IsNotTrue(_)
+        | Expr::IsFalse(_)
+        | Expr::IsNotFalse(_)
+        | Expr::Like(_)
+        | Expr::InList(_)
+        | Expr::Case(_)
+        | Expr::Cast(_)
+        | Expr::TryCast(_) => true,
+        _ => false,
+    }
+}
+
+/// Whether evaluating it for rows that do not need it can make no difference.
+fn is_input(expr: &Expr) -> bool {
+    match expr {
+        Expr::Column(_) | Expr::ScalarSubquery(_) => true,
+        // Such as `now()`, which only the optimizer can evaluate.
+        Expr::ScalarFunction(call) => {
+            call.args.is_empty()
+                && call.func.signature().volatility == Volatility::Stable
+                && !call.name().starts_with(ROUTINE_PREFIX)
+        }
+        _ => false,
+    }
+}
+
+/// Binds the large and the volatile arguments of each COALESCE. An argument is still evaluated only
+/// if those before it are NULL.
+pub(crate) fn bind_in_coalesce(expr: Expr, hidden: HiddenCalls) -> Result<Transformed<Expr>> {
+    let must_bind = |arg: &Expr| is_large(arg) || hidden == HiddenCalls::All && arg.is_volatile();
+    expr.map_up(|part| {
+        let (func, mut args) = match (is_coalesce(&part), part) {
+            (true, Expr::ScalarFunction(call)) if call.args.iter().rev().skip(1).any(must_bind) => {
+                (call.func, call.args)
+            }
+            (_, other) => return Ok(Transformed::no(other)),
+        };
+        for at in (0..args.len() - 1).rev() {
+            if !must_bind(&args[at]) {
+                continue;
+            }
+            let mut inputs = vec![args[at].clone()];
+            let later = args[at + 1..]
+                .iter()
+                .map(|arg| abstracted(arg.clone(), &is_input, hidden, &mut inputs));
+            if let Some(body) = [Some(variable(0))].into_iter().chain(later).collect() {
+                args.truncate(at);
+                args.push(LetFunction::call(func.call(body), inputs));
+            }
+        }
+        let bound = if args.len() == 1 { args.remove(0) } else { func.call(args) };
+        if is_coalesce(&bound) && expanded_size(&bound, MAX_OPERATORS) == MAX_OPERATORS {
+            return Err(external(too_deep()));
+        }
+        Ok(Transformed::yes(bound))
+    })
+}
+
+pub(crate) fn body_of(expr: &Expr) -> Option<&Expr> {
+    let Expr::ScalarFunction(call) = expr else { return None };
+    call.func.inner().downcast_ref::<LetFunction>().map(|function| &function.body)
+}
+
+/// The expression without let bindings, which have no stored form.
+pub(crate) fn inlined(expr: Expr) -> Result<Expr> {
+    let inline = |part: Expr| {
+        let (Some(body), Expr::ScalarFunction(call)) = (body_of(&part), &part) else {
+            return Ok(Transformed::no(part));
+        };
+        let whole = inlined(body.clone())?.map_up(|leaf| {
+            let position =
+                |column: &Column| (0..call.args.len()).find(|at| column.name == column_name(*at));
+            Ok(match leaf.try_as_col().and_then(position) {
+                Some(at) => Transformed::yes(call.args[at].clone()),
+                None => Transformed::no(leaf),
+            })
+        })?;
+        let mut nodes = 0..MAX_OPERATORS;
+        if whole.data.has(|_| nodes.next().is_none()) {
+            return Err(external(too_deep()));
+        }
+        Ok(Transformed::yes(whole.data))
+    };
+    Ok(expr.map_up(inline)?.data)
+}
+
+fn external(error: Error) -> DataFusionError {
+    DataFusionError::External(Box::new(error))
+}
+
+/// Evaluates `body`, whose columns are the arguments.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct LetFunction {
+    /// DataFusion tells expressions apart by their names, so it depends on the body.
+    name: String,
+    body: Expr,
+    signature: Signature,
+}
+
+impl LetFunction {
+    fn call(body: Expr, args: Vec<Expr>) -> Expr {
+        let mut hasher = std::hash::DefaultHasher::new();
+        body.hash(&mut hasher);
+        let name = format!("let_{:016x}", hasher.finish());
+        let mut volatility = Volatility::Immutable;
+        body.has(|part| {
+            if let Expr::ScalarFunction(call) = part {
+                volatility = volatility.max(call.func.signature().volatility);
+            }
+            false
+        });
+        let signature = Signature::variadic_any(volatility);
+        ScalarUDF::from(LetFunction { name, body, signature }).call(args)
+    }
+}
+
+impl ScalarUDFImpl for LetFunction {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
+        internal_err!("the type of a let binding depends on the fields of its arguments")
+    }
+
+    fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> Result<FieldRef> {
+        crate::cancellation::point();
+        let schema = positional_schema(&Schema::new(args.arg_fields)).map_err(external)?;
+        Ok(Arc::new(Field::clone(&self.body.to_field(&schema)?.1).with_name(&self.name)))
+    }
+
+    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        let columns = args.args.into_iter().map(|arg| into_column(arg, args.number_rows));
+        let columns = columns.collect::<Result<Vec<_>, Error>>().map_err(external)?;
+        let named =
+            columns.into_iter().enumerate().map(|(at, values)| (column_name(at), values, true));
+        let batch = RecordBatch::try_from_iter_with_nullable(named)?;
+        let body = CompiledExpr::from_logical(&guarded(self.body.clone())?, batch.schema_ref());
+        body.and_then(|body| body.evaluate_strict(&batch))
+            .map(ColumnarValue::Array)
+            .map_err(external)
+    }
+}

@@ -1,0 +1,125 @@
+"""Nested constructs take no exponential time, and planning can be cancelled."""
+
+import pytest
+
+from harness import Server, connect, start_for_fixture, state, texts
+from limits.constructs import CONSTRUCTS, SCHEMA
+
+pytestmark = pytest.mark.cluster_full
+
+# 2 ** 30 steps would never end.
+DEPTH = 30
+# Only its planning is slow: DataFusion takes cubic time for the names of its parts.
+SLOW_TO_PLAN = "SELECT {} FROM t".format(
+    ", ".join(
+        CONSTRUCTS["named argument"]._replace(statement=f"@ * {n}").nested(90)
+        for n in range(100)
+    )
+)
+
+
+@pytest.fixture(scope="module")
+def shared_server(request, tmp_path_factory):
+    server = start_for_fixture(request, lambda: Server(tmp_path_factory.mktemp("nest")))
+    server.run(*SCHEMA)
+    return server
+
+
+@pytest.fixture
+def client(shared_server):
+    with connect(shared_server.url, options="-c statement_timeout=60s") as connection:
+        yield connection
+
+
+def test_nesting_keeps_the_result(client):
+    for name, construct in CONSTRUCTS.items():
+        expected = texts(client, construct.nested(2))
+        assert texts(client, construct.nested(DEPTH)) == expected, name
+
+
+def large(column):
+    """The column, in an expression that is too large to be copied."""
+    return f"CASE WHEN k + {' + '.join(['k'] * 70)} >= 0 THEN {column} END"
+
+
+@pytest.mark.parametrize(
+    ("type", "low", "high"),
+    [
+        ("smallint", "1", "100000"),
+        ("numeric(5, 2)", "1.5", "2.125"),
+        ("float8", "-0.0", "'NaN'"),
+        ("char(3)", "'a'", "'b '"),
+        ("interval", "'24 hours'", "'1 month'"),
+        ("date", "'2020-01-01'", "timestamp '2020-01-02 03:00'"),
+        ("int[]", "'{1}'", "'{2, 3}'"),
+        ("jsonb", "'1'", "'[]'"),
+    ],
+)
+def test_a_large_operand_has_the_value_of_a_small_one(client, type, low, high):
+    last = "2" if type == "smallint" else high
+    client.execute(
+        f"BEGIN; CREATE TABLE o (k int PRIMARY KEY, x {type}, y {type});"
+        f"INSERT INTO o VALUES (1, {low}, NULL), (2, NULL, {low}), (3, {last}, {low}),"
+        " (4, NULL, NULL)"
+    )
+    forms = [
+        f"@ BETWEEN {low} AND {high}",
+        f"@ NOT BETWEEN SYMMETRIC {high} AND y",
+        "(@, k) > (y, 2)",
+        "coalesce(@, y)",
+        f"coalesce(y, @, {low})",
+    ]
+    small, big = (
+        f"SELECT k, {', '.join(f'{form} AS c{n}' for n, form in enumerate(forms))} FROM o".replace(
+            "@", operand
+        )
+        for operand in ("x", large("x"))
+    )
+    expected = texts(client, f"{small} ORDER BY k")
+    assert texts(client, f"{big} ORDER BY k") == expected
+    assert texts(client, f"{big} WHERE k = 2") == [expected[1]]
+    client.execute("ROLLBACK")
+
+
+def test_a_view_with_nested_coalesce(client):
+    nested = "x"
+    for _ in range(DEPTH):
+        nested = f"coalesce({nested}, nullif(10 / y, 5))"
+    client.execute("CREATE TABLE n (k int PRIMARY KEY, x int, y int)")
+    client.execute(f"CREATE MATERIALIZED VIEW v AS SELECT k, {nested} AS c FROM n")
+    client.execute("INSERT INTO n VALUES (1, 7, 0), (2, NULL, 2), (3, NULL, 5)")
+    rows = client.execute("SELECT c FROM v ORDER BY k").fetchall()
+    assert rows == [(7,), (None,), (2,)]
+
+
+def test_coalesce_evaluates_a_volatile_argument_once(client):
+    client.execute("CREATE SEQUENCE q")
+    assert texts(client, "SELECT coalesce(nextval('q'), 0) FROM t") == [("1",)]
+    odd = "nullif(nextval('q') % 2, 0)"
+    query = f"SELECT coalesce({odd}, -nextval('q')) FROM generate_series(1, 1)"
+    assert texts(client, query) == [("-3",)]
+    assert texts(client, f"SELECT coalesce({odd}, {odd}, 7)") == [("1",)]
+    coin = "nullif(random() > 0.5, true)"
+    query = f"SELECT count(coalesce({coin}, true)) FROM generate_series(1, 1000)"
+    assert texts(client, query) == [("1000",)]
+
+
+def test_a_string_is_not_the_name_of_an_argument(client):
+    assert state(client, "SELECT make_interval('days' => 1)") == "42601"
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [SLOW_TO_PLAN, f"CREATE MATERIALIZED VIEW slow AS {SLOW_TO_PLAN}"],
+    ids=["query", "view"],
+)
+def test_a_timeout_ends_planning(client, statement):
+    client.execute("SET statement_timeout = 300")
+    assert state(client, statement) == "57014"
+    assert texts(client, "SELECT i FROM t") == [("1",)]
+
+
+def test_a_timeout_ends_parsing(client):
+    client.execute("SET statement_timeout = 1")
+    # The syntax error at its end is never reached.
+    assert state(client, "SELECT 1 IN (" + "abs(1), " * 50000 + "1 2)") == "57014"
