@@ -80,7 +80,7 @@ mod tests {
     #[test]
     fn a_bug_still_panics() {
         let running: CancellationCheck = Arc::new(|| Ok(()));
-        let buggy = || scope(&running, || resume_unwind(Box::new("bug"))).map(|()| ());
+        let buggy = || scope::<()>(&running, || resume_unwind(Box::new("bug")));
         assert!(catch_unwind(AssertUnwindSafe(buggy)).is_err());
     }
 }

@@ -166,6 +166,11 @@ fn own_prefix(parser: &mut Parser<'_>) -> Result<Option<Expr>, ParserError> {
         token if ambiguous_queries::is_marker(token) => {
             return ambiguous_queries::parse_operand(parser).map(Some);
         }
+        // After a syntax error, sqlparser would go on with CASE as a column.
+        token if is_word(token, "case") && is_word(&parser.peek_nth_token_ref(1).token, "when") => {
+            parser.advance_token();
+            return parser.parse_case_expr().map(Some);
+        }
         _ => return keyword_prefix(parser),
     };
     parser.next_token();
