@@ -135,16 +135,16 @@ async fn a_member_with_a_shorter_log_does_not_stand() {
     members.remove(&behind).unwrap().node.shutdown().await;
     let leader = write(&members, 2).await;
     let ahead = *members.keys().find(|id| **id != leader).unwrap();
+    let term = members[&leader].node.stats().term;
     for id in [ahead, leader] {
         members.remove(&id).unwrap().node.shutdown().await;
     }
     // The one that is behind has lost its leader first.
     members.insert(behind, start(dir.path(), behind, &voters).await);
     let mut server = members[&behind].node.raft.server_metrics();
-    let before = server.borrow().vote;
     eddyline_env::clock::sleep(RaftSettings::default().election_timeout).await;
     members.insert(ahead, start(dir.path(), ahead, &voters).await);
-    let voted = server.wait_for(|server| server.vote != before);
+    let voted = server.wait_for(|server| server.vote.leader_id.term > term);
     let vote = eddyline_env::clock::timeout(WAIT, voted).await.unwrap().unwrap().vote;
     assert_eq!(vote.leader_id.voted_for(), Some(ahead));
     write(&members, 3).await;
