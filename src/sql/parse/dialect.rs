@@ -171,6 +171,16 @@ fn own_prefix(parser: &mut Parser<'_>) -> Result<Option<Expr>, ParserError> {
             parser.advance_token();
             return parser.parse_case_expr().map(Some);
         }
+        // The same for ARRAY, as a column with a subscript.
+        token
+            if is_word(token, "array")
+                && parser.peek_nth_token_ref(1).token == Token::LBracket
+                && is_word(&parser.peek_nth_token_ref(2).token, "array") =>
+        {
+            parser.advance_token();
+            parser.advance_token();
+            return parser.parse_array_expr(true).map(Some);
+        }
         _ => return keyword_prefix(parser),
     };
     parser.next_token();
