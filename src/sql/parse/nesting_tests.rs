@@ -56,7 +56,7 @@ fn nested_expressions_parse_to_the_limit() {
         "sum(a) FILTER (WHERE @)",
         "sum(a) OVER (ORDER BY @)",
         "a IN (@, 1)",
-        "a IN ((SELECT @), 1)",
+        "a IN (1, ((SELECT @)))",
         "((SELECT @) + 1)",
         "(SELECT @ FROM t)",
     ] {
