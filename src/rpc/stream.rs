@@ -15,25 +15,46 @@ use tokio::sync::{Semaphore, mpsc};
 pub const WINDOW_BYTES: usize = 8 << 20;
 /// Longest message of a stream: it must fit into the window.
 pub const MAX_MESSAGE_BYTES: usize = WINDOW_BYTES / 2;
+/// Credit is returned in batches of at least this, so that a small message wakes its sender for no
+/// answer. What is withheld still leaves room for the longest message.
+const CREDIT_BATCH_BYTES: usize = WINDOW_BYTES / 64;
 
 /// Flow-control state that a stream shares with its connection.
 pub(crate) struct FlowControl {
     /// Bytes that we may send.
     pub credit: Semaphore,
-    /// Bytes received whose credit is not returned yet.
-    pub received: Mutex<usize>,
+    unreturned: Mutex<UnreturnedCredit>,
+}
+
+#[derive(Default)]
+struct UnreturnedCredit {
+    received: usize,
+    /// The part of that which the receiver has read.
+    consumed: usize,
 }
 
 impl FlowControl {
     pub fn new() -> Arc<Self> {
-        Arc::new(FlowControl { credit: Semaphore::new(WINDOW_BYTES), received: Mutex::new(0) })
+        Arc::new(FlowControl { credit: Semaphore::new(WINDOW_BYTES), unreturned: Mutex::default() })
     }
 
     /// Accounts for received bytes. Returns `false` if the peer exceeded its window.
     pub fn accept(&self, bytes: usize) -> bool {
-        let mut received = self.received.lock();
-        *received += bytes;
-        *received <= WINDOW_BYTES
+        let mut unreturned = self.unreturned.lock();
+        unreturned.received += bytes;
+        unreturned.received <= WINDOW_BYTES
+    }
+
+    /// Accounts for bytes that were read. Returns the credit to send, if a batch is full.
+    pub fn consume(&self, bytes: usize) -> Option<usize> {
+        let mut unreturned = self.unreturned.lock();
+        unreturned.consumed += bytes;
+        if unreturned.consumed < CREDIT_BATCH_BYTES {
+            return None;
+        }
+        let credit = std::mem::take(&mut unreturned.consumed);
+        unreturned.received -= credit;
+        Some(credit)
     }
 
     /// Adds returned credit. Returns `false` if that exceeds the window.
@@ -143,11 +164,12 @@ impl ReceiveHalf<'_> {
     /// detect a dead connection.
     pub async fn next(&mut self) -> Result<Option<Bytes>> {
         let Some(message) = self.inbox.recv().await.transpose()? else { return Ok(None) };
-        *self.shared.received.lock() -= message.len();
-        let mut credit = RpcFrame::new(FrameKind::Credit, self.id, Bytes::new());
-        credit.credit = message.len() as u32;
-        // The connection may be gone already; what was received still counts.
-        let _ = self.out.send(credit).await;
+        if let Some(bytes) = self.shared.consume(message.len()) {
+            let mut credit = RpcFrame::new(FrameKind::Credit, self.id, Bytes::new());
+            credit.credit = bytes as u32;
+            // The connection may be gone already; what was received still counts.
+            let _ = self.out.send(credit).await;
+        }
         Ok(Some(message))
     }
 }

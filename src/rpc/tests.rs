@@ -146,6 +146,25 @@ async fn streams_move_more_than_their_window_in_both_directions() {
 }
 
 #[tokio::test]
+async fn credit_is_returned_in_batches() {
+    let (connection, mut framed) = bare().await;
+    let mut stream = connection.open(DOUBLE, Bytes::new(), WAIT).await.unwrap();
+    let sizes = [1, 1000, 20_000, WINDOW_BYTES / 64];
+    for size in sizes {
+        let frame = RpcFrame::new(FrameKind::Data, stream.id, vec![0; size].into());
+        framed.send(frame.encode_to_vec().into()).await.unwrap();
+        stream.receive(WAIT).await.unwrap();
+    }
+    let credit = loop {
+        let frame = RpcFrame::read(framed.next().await.unwrap().unwrap().freeze()).unwrap();
+        if frame.kind == FrameKind::Credit as i32 {
+            break frame.credit;
+        }
+    };
+    assert_eq!(credit as usize, sizes.iter().sum());
+}
+
+#[tokio::test]
 async fn a_slow_reader_stops_its_sender_and_nobody_else() {
     let (_server, peer) = server().await;
     let connection = peer.connection().await.unwrap();
