@@ -152,7 +152,7 @@ async fn credit_is_returned_in_batches() {
     let sizes = [1, 1000, 20_000, WINDOW_BYTES / 64];
     for size in sizes {
         let frame = RpcFrame::new(FrameKind::Data, stream.id, vec![0; size].into());
-        framed.send(frame.encode_to_vec().into()).await.unwrap();
+        framed.send(Bytes::from(frame.encode_to_vec())).await.unwrap();
         stream.receive(WAIT).await.unwrap();
     }
     let credit = loop {
@@ -161,7 +161,7 @@ async fn credit_is_returned_in_batches() {
             break frame.credit;
         }
     };
-    assert_eq!(credit as usize, sizes.iter().sum());
+    assert_eq!(credit as usize, sizes.iter().sum::<usize>());
 }
 
 #[tokio::test]
