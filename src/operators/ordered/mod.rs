@@ -2,13 +2,14 @@
 //!
 //! Rows are kept sorted within partitions. An epoch's deltas are consolidated at its barrier. Each
 //! affected partition is evaluated before and after the change, and the difference is emitted.
-//! Reading order: [`rows`], [`top`], [`window`], [`running`], [`group`], [`as_of`].
+//! Reading order: [`rows`], [`top`], [`heads`], [`window`], [`running`], [`group`], [`as_of`].
 //!
 //! Invariant: at every barrier the sum of all that was emitted is the function's result over the
 //! sum of all input.
 
 mod as_of;
 mod group;
+mod heads;
 mod rows;
 mod running;
 mod top;
@@ -57,6 +58,15 @@ enum OrderedPhase {
     Closing {
         checkpoint: bool,
     },
+    /// The rows that the epoch changes behind the heads of a top-N are being loaded.
+    LoadingRows {
+        checkpoint: bool,
+    },
+    /// The heads of the changed partitions are being extended, from this one on.
+    LoadingHeads {
+        next: usize,
+        checkpoint: bool,
+    },
     Emitting {
         next: usize,
         checkpoint: bool,
@@ -99,11 +109,9 @@ impl OrderedOperator {
         output: &SchemaRef,
         desc: TableDesc,
     ) -> Result<Self> {
-        Ok(Self::new(
-            SortedPartitions::new(&node.rows, input, desc)?,
-            PartitionFunction::Top(node.clone()),
-            output,
-        ))
+        let mut partitions = SortedPartitions::new(&node.rows, input, desc)?;
+        partitions.heads = heads::PartitionHeads::of(node);
+        Ok(Self::new(partitions, PartitionFunction::Top(node.clone()), output))
     }
 
     /// Window functions.
@@ -147,6 +155,39 @@ impl OrderedOperator {
             PartitionFunction::Groups(group::GroupAggregates::new(node, input, tables)?),
             output,
         ))
+    }
+
+    /// Turns the epoch's input into the changes of its partitions.
+    fn consolidate(&mut self) -> Result<()> {
+        let epoch = std::mem::take(&mut self.epoch);
+        self.changes = match &self.shape {
+            PartitionFunction::Top(TopNNode {
+                append_only: true,
+                rank: RankFunction::RowNumber,
+                limit: Some(limit),
+                ..
+            }) => self
+                .partitions
+                .first_changes(epoch, usize::try_from(*limit).unwrap_or(usize::MAX))?,
+            _ => self.partitions.changes(epoch)?,
+        };
+        if self.changes.is_empty()
+            && matches!(&self.shape, PartitionFunction::Groups(groups) if groups.needs_initial_row())
+        {
+            self.changes.push(self.partitions.unchanged()?);
+        }
+        Ok(())
+    }
+
+    /// The first change from `next` on that needs more of its partition, and the request for that.
+    fn short_head(&self, next: usize) -> Result<Option<(usize, StateRequest)>> {
+        let PartitionFunction::Top(node) = &self.shape else { return Ok(None) };
+        for (at, change) in self.changes.iter().enumerate().skip(next) {
+            if let Some(request) = self.partitions.request_head(change, node)? {
+                return Ok(Some((at, request)));
+            }
+        }
+        Ok(None)
     }
 
     /// Applies one step's share of the changes, starting at `next`, and queues the output.
@@ -279,22 +320,19 @@ impl Operator for OrderedOperator {
                     if let Some(request) = self.partitions.request_state(&self.epoch)? {
                         return Ok(OperatorStep::Need(vec![request]));
                     }
-                    let epoch = std::mem::take(&mut self.epoch);
-                    self.changes = match &self.shape {
-                        PartitionFunction::Top(TopNNode {
-                            append_only: true,
-                            rank: RankFunction::RowNumber,
-                            limit: Some(limit),
-                            ..
-                        }) => self
-                            .partitions
-                            .first_changes(epoch, usize::try_from(*limit).unwrap_or(usize::MAX))?,
-                        _ => self.partitions.changes(epoch)?,
-                    };
-                    if self.changes.is_empty()
-                        && matches!(&self.shape, PartitionFunction::Groups(groups) if groups.needs_initial_row())
-                    {
-                        self.changes.push(self.partitions.unchanged()?);
+                    self.phase = OrderedPhase::LoadingRows { checkpoint };
+                    if let Some(request) = self.partitions.request_changed_rows(&self.epoch)? {
+                        return Ok(OperatorStep::Need(vec![request]));
+                    }
+                }
+                OrderedPhase::LoadingRows { checkpoint } => {
+                    self.consolidate()?;
+                    self.phase = OrderedPhase::LoadingHeads { next: 0, checkpoint };
+                }
+                OrderedPhase::LoadingHeads { next, checkpoint } => {
+                    if let Some((next, request)) = self.short_head(next)? {
+                        self.phase = OrderedPhase::LoadingHeads { next, checkpoint };
+                        return Ok(OperatorStep::Need(vec![request]));
                     }
                     self.phase = OrderedPhase::Emitting { next: 0, checkpoint };
                 }
@@ -325,11 +363,17 @@ impl Operator for OrderedOperator {
                 }
                 Ok(())
             }
-            _ => {
-                self.is_partly_resident |=
-                    self.phase == OrderedPhase::Loading && !rows.last && rows.keys.is_some();
-                self.partitions.load(&rows.rows)
-            }
+            _ => match self.phase {
+                OrderedPhase::LoadingRows { .. } => self.partitions.load_unchanged(&rows),
+                OrderedPhase::LoadingHeads { next, .. } => {
+                    self.partitions.extend_head(self.changes[next].slot, &rows)
+                }
+                phase => {
+                    self.is_partly_resident |=
+                        phase == OrderedPhase::Loading && !rows.last && rows.keys.is_some();
+                    self.partitions.load_heads(&rows.rows)
+                }
+            },
         }
     }
 
@@ -345,6 +389,9 @@ impl Operator for OrderedOperator {
     }
 
     fn evict(&mut self, bytes: usize) -> Result<()> {
+        if self.memory_bytes() > bytes {
+            self.partitions.keep_heads();
+        }
         let held = self.memory_bytes();
         if held <= bytes {
             return Ok(());

@@ -1,6 +1,7 @@
 //! The rows of all partitions, each partition in order. A partition is in memory with all its rows
-//! or not at all.
+//! or not at all, unless it has [only its head](super::heads) there.
 
+use super::heads::PartitionHeads;
 use crate::StateRequest;
 use crate::state::arena::{RowArena, split_weights};
 use crate::state::consolidation::{ConsolidatedChunk, ConsolidatedRow};
@@ -33,22 +34,23 @@ struct SortKey {
 
 /// The resident partitions of an ordered operator.
 pub struct SortedPartitions {
-    table: StateTable,
+    pub(super) table: StateTable,
     input: SchemaRef,
     partition: Vec<usize>,
     /// Encodes partition and order only.
     peers: (TableKeyCodec, Vec<usize>),
-    repeats: bool,
+    pub(super) repeats: bool,
     slots: KeyTable,
     /// Rows of each partition, by its slot.
-    lists: Vec<Vec<u32>>,
+    pub(super) lists: Vec<Vec<u32>>,
     rows: RowArena,
     keys: Vec<Option<SortKey>>,
     /// Rows removed since the last checkpoint. Their keys are freed at the next one.
-    left: Vec<u32>,
+    pub(super) left: Vec<u32>,
     /// Partitions that may be empty.
     vacant: Vec<u32>,
     known: ResidentKeys,
+    pub(super) heads: PartitionHeads,
 }
 
 /// How much of a partition is recomputed around a change.
@@ -74,6 +76,10 @@ pub struct PartitionChange {
 impl PartitionChange {
     pub fn added(&self) -> &[u32] {
         &self.added
+    }
+
+    pub fn weights(&self) -> &[(u32, i64)] {
+        &self.weights
     }
 }
 
@@ -102,6 +108,7 @@ impl SortedPartitions {
             left: Vec::new(),
             vacant: Vec::new(),
             known: ResidentKeys::default(),
+            heads: PartitionHeads::default(),
         })
     }
 
@@ -143,6 +150,30 @@ impl SortedPartitions {
         let used =
             (0..self.slots.slots() as u32).filter(|slot| self.slots.record(*slot)[USED] == 1);
         let kept = self.known.keep(used, room);
+        self.keep_slots(&kept);
+        Ok(())
+    }
+
+    /// Evicts the rows behind the heads, under the same condition.
+    pub fn keep_heads(&mut self) {
+        if !self.cut_tails() {
+            return;
+        }
+        let mut rows = Vec::new();
+        for list in &mut self.lists {
+            let first = rows.len() as u32;
+            rows.append(list);
+            *list = (first..rows.len() as u32).collect();
+        }
+        self.keys = rows.iter().map(|row| self.keys[*row as usize].take()).collect();
+        self.rows.keep(&rows);
+    }
+
+    fn keep_slots(&mut self, kept: &[u32]) {
+        let mut bounds = std::mem::take(&mut self.heads.bounds);
+        let renumbered =
+            kept.iter().zip(0..).filter_map(|(old, new)| Some((new, bounds.remove(old)?)));
+        self.heads.bounds = renumbered.collect();
         let mut rows = Vec::new();
         self.lists = kept
             .iter()
@@ -154,8 +185,7 @@ impl SortedPartitions {
             .collect();
         self.keys = rows.iter().map(|row| self.keys[*row as usize].take()).collect();
         self.rows.keep(&rows);
-        self.slots.keep(&kept);
-        Ok(())
+        self.slots.keep(kept);
     }
 
     /// See [`crate::Operator::expire`].
@@ -170,7 +200,7 @@ impl SortedPartitions {
             }
             self.vacant.extend(list.is_empty().then_some(slot));
         }
-        Ok(self.known.all())
+        Ok(self.known.all() && self.heads.bounds.is_empty())
     }
 
     /// For each partition, the length of the key prefix that its rows share.
@@ -230,7 +260,7 @@ impl SortedPartitions {
         self.keys[row as usize].as_ref()
     }
 
-    fn bytes(&self, row: u32) -> &[u8] {
+    pub(super) fn bytes(&self, row: u32) -> &[u8] {
         self.key(row).map_or(&[], |k| &k.bytes)
     }
 
@@ -254,7 +284,7 @@ impl SortedPartitions {
         Ok(numbers)
     }
 
-    fn slots_of(&mut self, columns: &[ArrayRef], rows: usize) -> Result<Vec<u32>> {
+    pub(super) fn slots_of(&mut self, columns: &[ArrayRef], rows: usize) -> Result<Vec<u32>> {
         let keys: Vec<ArrayRef> = self.partition.iter().map(|c| columns[*c].clone()).collect();
         self.slots_of_keys(&keys, rows)
     }
@@ -270,7 +300,7 @@ impl SortedPartitions {
         Ok(slots)
     }
 
-    fn find(&self, slot: u32, key: &[u8]) -> Option<u32> {
+    pub(super) fn find(&self, slot: u32, key: &[u8]) -> Option<u32> {
         let list = &self.lists[slot as usize];
         list.binary_search_by(|row| self.bytes(*row).cmp(key)).ok().map(|i| list[i])
     }
@@ -540,7 +570,9 @@ impl SortedPartitions {
         for slot in std::mem::take(&mut self.vacant) {
             let record = self.slots.record_mut(slot);
             // It may have become vacant twice, or have got rows again.
-            if record[USED] == 1 && self.lists[slot as usize].is_empty() {
+            let is_empty =
+                self.lists[slot as usize].is_empty() && !self.heads.bounds.contains_key(&slot);
+            if record[USED] == 1 && is_empty {
                 record[USED] = 0;
                 self.lists[slot as usize] = Vec::new();
                 self.slots.remove(slot);

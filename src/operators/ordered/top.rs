@@ -32,11 +32,20 @@ impl TopNDeltas {
 /// A partition's top-N rows, and the length of the list prefix that must be kept if no row is ever
 /// retracted.
 pub fn first_rows(rows: &SortedPartitions, slot: u32, node: &TopNNode) -> (Vec<TopNEntry>, usize) {
+    first_of(rows, rows.list(slot), &|row| rows.weight(row), node)
+}
+
+/// The same for some of its rows, with other weights.
+pub fn first_of(
+    rows: &SortedPartitions,
+    list: &[u32],
+    weight: &impl Fn(u32) -> i64,
+    node: &TopNNode,
+) -> (Vec<TopNEntry>, usize) {
     let limit = node.limit.map_or(i64::MAX, |l| i64::try_from(l).unwrap_or(i64::MAX));
     let offset = i64::try_from(node.offset).unwrap_or(i64::MAX);
     let (mut before, mut rank, mut dense) = (0i64, 0, 0);
     let mut entries = Vec::new();
-    let list = rows.list(slot);
     for (i, row) in list.iter().enumerate() {
         if node.rank != RankFunction::RowNumber && (i == 0 || !rows.are_peers(list[i - 1], *row)) {
             (rank, dense) = (before + 1, dense + 1);
@@ -49,7 +58,7 @@ pub fn first_rows(rows: &SortedPartitions, slot: u32, node: &TopNNode) -> (Vec<T
         if number > limit {
             return (entries, i);
         }
-        let end = before.saturating_add(rows.weight(*row));
+        let end = before.saturating_add(weight(*row));
         let (from, to) = (
             before.max(offset),
             if node.rank == RankFunction::RowNumber { end.min(limit) } else { end },

@@ -8,6 +8,7 @@ use eddyline_protocol::TableWrite;
 use eddyline_protocol::{Barrier, BarrierKind, ErrorRecord, TableDesc};
 use eddyline_types::{Chunk, DomainId, Epoch, TableId};
 use std::collections::BTreeMap;
+use std::ops::{Bound, RangeBounds};
 
 /// Rows by table key.
 pub type RowsByKey = BTreeMap<Vec<u8>, RecordBatch>;
@@ -183,6 +184,21 @@ impl OperatorDriver {
 
     fn answer(&mut self, request: StateRequest, cx: &mut OpContext) {
         match request {
+            StateRequest::Range {
+                table,
+                range: (Bound::Excluded(after), end),
+                limit,
+                reverse: false,
+            } => {
+                let page = self.tables.page(table, Some(&after), limit.min(self.page_rows));
+                let keys = page.keys.unwrap();
+                let is_inside =
+                    |key: &&[u8]| (Bound::Unbounded, end.clone()).contains(&key.to_vec());
+                let count = keys.iter().flatten().take_while(is_inside).count();
+                let (rows, last) = (page.rows.slice(0, count), page.last || count < keys.len());
+                let keys = Some(keys.slice(0, count));
+                self.operator.supply(StateRows { table, rows, keys, last }, cx).unwrap();
+            }
             StateRequest::LoadShared(_) | StateRequest::Range { .. } => {
                 panic!("operators that act on time are tested in tests/event_time")
             }

@@ -55,11 +55,35 @@ fn first_rows(bag: &ModelBag, node: &TopNNode) -> TextBag {
     out
 }
 
+/// Retracts the first rows of the bag and some others, and adds many.
+fn long_changes(
+    random: &mut impl RngExt,
+    bag: &mut ModelBag,
+    node: &TopNNode,
+) -> Vec<(Vec<Option<i64>>, i64)> {
+    let first = if random.random_range(0..3) == 0 { random.random_range(0..200) } else { 0 };
+    let is_retracted = |at: usize| !node.append_only && (at < first || at.is_multiple_of(17));
+    let retracted = bag.iter().enumerate().filter(|(at, _)| is_retracted(*at));
+    let mut changes = Vec::from_iter(retracted.map(|(_, (row, copies))| (row.clone(), -copies)));
+    changes.iter().for_each(|(row, _)| _ = bag.remove(row));
+    for _ in 0..random.random_range(0..150) {
+        let row = [2, 12, 30].map(|values| Some(random.random_range(0..values))).to_vec();
+        if node.rows.repeats || !bag.contains_key(&row) {
+            *bag.entry(row.clone()).or_default() += 1;
+            changes.push((row, 1));
+        }
+    }
+    changes
+}
+
 #[test]
 fn first_rows_of_partitions_are_those_of_the_model() {
-    for seed in 0..300 {
+    for seed in 0..400 {
         let mut random = eddyline_env::random::seeded(seed);
-        let rows = OrderedRows { partition: vec![0], peers: 2, repeats: true, state: TableId(1) };
+        // Long partitions keep only their heads in memory.
+        let is_long = seed >= 300;
+        let repeats = !is_long || seed % 2 == 0;
+        let rows = OrderedRows { partition: vec![0], peers: 2, repeats, state: TableId(1) };
         let offset = random.random_range(0..3);
         let append_only = random.random_range(0..4) == 0;
         let node = TopNNode {
@@ -92,7 +116,11 @@ fn first_rows_of_partitions_are_those_of_the_model() {
         let mut saved = (bag.clone(), output.clone());
         for epoch in 0..10 {
             let count = random.random_range(0..15);
-            let changes = random_changes(&mut random, &mut bag, &[3, 5, 12], count, append_only);
+            let changes = if is_long {
+                long_changes(&mut random, &mut bag, &node)
+            } else {
+                random_changes(&mut random, &mut bag, &[3, 5, 12], count, append_only)
+            };
             for part in changes.chunks(4) {
                 driver
                     .push(0, super::rows::chunk(&schema(&INPUT), part))
