@@ -10,19 +10,23 @@ use crate::expansion::ShardExpansion;
 use crate::memory::StateMemory;
 use crate::state::StateReader;
 use crate::stats::{OperatorStats, ShardStats, add, get};
-use eddyline_env::clock;
+use eddyline_env::{clock, spawn};
 use eddyline_operators::{IngestEvent, OpContext, Operator, OperatorStep};
 use eddyline_protocol::Barrier;
 use eddyline_protocol::TableWrite;
 use eddyline_protocol::watermark::Watermark;
 use eddyline_types::{Chunk, Error, OperatorId, Result};
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// How long a task may run before it yields to other tasks of its arbiter.
 const TIME_SLICE_NANOS: u64 = 1_000_000;
+/// An epoch with more input takes an operator several milliseconds to close, and more state as long
+/// to evict. Those calls leave the arbiter to the other jobs.
+const LARGE_ROWS: usize = 1 << 17;
 /// Input rows included in a failure report.
 const SAMPLE_ROWS: usize = 3;
 /// A larger sample is left out.
@@ -60,12 +64,35 @@ struct ChainLevel {
     is_join: bool,
     /// Whether it has emitted output for the current input chunk.
     has_emitted: bool,
+    /// Input since its state was last written.
+    unwritten_rows: usize,
+    /// The same since the last barrier.
+    epoch_rows: usize,
 }
 
 impl ChainLevel {
     fn count_output(&self, rows: usize) {
         self.rows_out.increment(rows as u64);
         add(&self.stats.rows_out, rows as u64);
+    }
+
+    fn run<T>(
+        &mut self,
+        call: impl FnOnce(&mut dyn Operator, &mut OpContext) -> Result<T>,
+    ) -> Result<T> {
+        let start = clock::monotonic_nanos();
+        let result = catch_unwind(AssertUnwindSafe(|| call(self.operator.as_mut(), &mut self.cx)));
+        add(&self.stats.busy_nanos, clock::monotonic_nanos() - start);
+        result.unwrap_or_else(|panic| Err(Error::from_panic(panic)))
+    }
+
+    /// Whether closing the epoch takes long.
+    fn close_epoch(&mut self, barrier: &Barrier) -> bool {
+        let rows = std::mem::take(&mut self.epoch_rows);
+        self.unwritten_rows += rows;
+        let rows =
+            if barrier.writes_state() { std::mem::take(&mut self.unwritten_rows) } else { rows };
+        rows > LARGE_ROWS
     }
 }
 
@@ -156,6 +183,8 @@ impl OperatorChain {
             expands,
             is_join,
             has_emitted: false,
+            unwritten_rows: 0,
+            epoch_rows: 0,
         });
     }
 
@@ -211,7 +240,7 @@ impl OperatorChain {
         }
         self.expansion.iter_mut().for_each(ShardExpansion::begin_chunk);
         self.enter(level, port, chunk, ctx)?;
-        self.drain(level, ctx).await
+        self.drain(level, false, ctx).await
     }
 
     /// Closes the epoch in every operator, first to last. An operator's output is processed
@@ -228,8 +257,15 @@ impl OperatorChain {
             }
             self.levels[level].cx.watermarks = watermarks;
             self.levels[level].cx.now_micros = clock::unix_micros();
-            self.call(level, ctx, |operator, cx| operator.barrier(barrier, cx))?;
-            self.drain(level, ctx).await?;
+            let is_large = self.levels[level].close_epoch(barrier);
+            if is_large {
+                let barrier = barrier.clone();
+                self.call_elsewhere(level, ctx, move |operator, cx| operator.barrier(&barrier, cx))
+                    .await?;
+            } else {
+                self.call(level, ctx, |operator, cx| operator.barrier(barrier, cx))?;
+            }
+            self.drain(level, is_large, ctx).await?;
             let level = &mut self.levels[level];
             watermarks = std::mem::take(&mut level.cx.watermarks);
             level.stats.report_watermarks(level.operator.watermarks(), &self.job);
@@ -317,11 +353,16 @@ impl OperatorChain {
 
     /// Evicts each operator's cached state down to the fraction `share`. Valid only after a
     /// checkpoint was written.
-    pub fn evict(&mut self, share: f64, ctx: &mut ShardContext) -> Result<(), ShardFailure> {
+    pub async fn evict(&mut self, share: f64, ctx: &mut ShardContext) -> Result<(), ShardFailure> {
+        let evict = move |operator: &mut dyn Operator, _: &mut OpContext| {
+            operator.evict((operator.memory_bytes() as f64 * share) as usize)
+        };
         for level in 0..self.levels.len() {
-            self.call(level, ctx, |operator, _| {
-                operator.evict((operator.memory_bytes() as f64 * share) as usize)
-            })?;
+            if self.levels[level].operator.state_rows() > LARGE_ROWS {
+                self.call_elsewhere(level, ctx, evict).await?;
+            } else {
+                self.call(level, ctx, evict)?;
+            }
         }
         Ok(())
     }
@@ -341,6 +382,7 @@ impl OperatorChain {
         }
         slot.sample = Some(chunk.clone());
         slot.has_emitted = false;
+        slot.epoch_rows += chunk.num_rows();
         if let Some(expansion) = self.expansion.as_mut().filter(|expansion| expansion.is_watched())
         {
             let growth = |level: &ChainLevel| {
@@ -364,10 +406,22 @@ impl OperatorChain {
         })
     }
 
-    async fn drain(&mut self, from: usize, ctx: &mut ShardContext) -> Result<(), ShardFailure> {
+    /// `is_long`: the steps before the first output close a large epoch.
+    async fn drain(
+        &mut self,
+        from: usize,
+        mut is_long: bool,
+        ctx: &mut ShardContext,
+    ) -> Result<(), ShardFailure> {
         let mut level = from;
         while !ctx.is_cancelled() {
-            match self.call(level, ctx, |operator, cx| operator.step(cx))? {
+            let step = if is_long || self.levels[level].operator.is_next_step_long() {
+                self.call_elsewhere(level, ctx, |operator, cx| operator.step(cx)).await?
+            } else {
+                self.call(level, ctx, |operator, cx| operator.step(cx))?
+            };
+            is_long &= matches!(step, OperatorStep::Need(_));
+            match step {
                 OperatorStep::Again => ctx.yield_if_due().await,
                 OperatorStep::Need(requests) => self.supply(level, requests, ctx).await?,
                 OperatorStep::Emit(chunk) => {
@@ -431,21 +485,57 @@ impl OperatorChain {
         ctx: &mut ShardContext,
         call: impl FnOnce(&mut dyn Operator, &mut OpContext) -> Result<T>,
     ) -> Result<T, ShardFailure> {
-        let slot = &mut self.levels[level];
-        slot.cx.exceeded_memory_limit =
+        self.note_memory(level, ctx);
+        let result = self.levels[level].run(call);
+        self.settle(level, ctx, result)
+    }
+
+    /// The same on another thread.
+    fn call_elsewhere<'a, T: Send + 'static>(
+        &'a mut self,
+        level: usize,
+        ctx: &'a mut ShardContext,
+        call: impl FnOnce(&mut dyn Operator, &mut OpContext) -> Result<T> + Send + 'static,
+    ) -> BoxFuture<'a, Result<T, ShardFailure>> {
+        Box::pin(async move {
+            if ctx.reader.is_inline() {
+                return self.call(level, ctx, call);
+            }
+            self.note_memory(level, ctx);
+            let mut slot = self.levels.remove(level);
+            let (slot, result) = match spawn::computing(async move {
+                let result = slot.run(call);
+                (slot, result)
+            })
+            .await
+            {
+                Ok(done) => done,
+                // The runtime is stopping, and the chain has lost its operator.
+                Err(_) => std::future::pending().await,
+            };
+            self.levels.insert(level, slot);
+            ctx.slice_started = clock::monotonic_nanos();
+            self.settle(level, ctx, result)
+        })
+    }
+
+    fn note_memory(&mut self, level: usize, ctx: &ShardContext) {
+        self.levels[level].cx.exceeded_memory_limit =
             ctx.memory.exceeded().or_else(|| self.expansion.as_ref()?.exceeded());
-        let start = clock::monotonic_nanos();
-        let result = catch_unwind(AssertUnwindSafe(|| call(slot.operator.as_mut(), &mut slot.cx)));
-        add(&slot.stats.busy_nanos, clock::monotonic_nanos() - start);
+    }
+
+    fn settle<T>(
+        &mut self,
+        level: usize,
+        ctx: &mut ShardContext,
+        result: Result<T>,
+    ) -> Result<T, ShardFailure> {
+        let slot = &mut self.levels[level];
         if !slot.cx.errors.is_empty() {
             ctx.errors.take(&slot.name, &mut slot.cx.errors);
         }
-        self.is_broken |= !matches!(result, Ok(Ok(_)));
-        match result {
-            Ok(Ok(value)) => Ok(value),
-            Ok(Err(error)) => Err(self.failure(level, error)),
-            Err(panic) => Err(self.failure(level, Error::from_panic(panic))),
-        }
+        self.is_broken |= result.is_err();
+        result.map_err(|error| self.failure(level, error))
     }
 
     fn failure(&self, level: usize, error: Error) -> ShardFailure {

@@ -86,6 +86,11 @@ impl StateReader {
         &self.store
     }
 
+    /// Whether the shard runs in the deterministic loop, which has no other threads.
+    pub fn is_inline(&self) -> bool {
+        self.inline
+    }
+
     pub fn gate(&self) -> &WriteAdmission {
         &self.gate
     }

@@ -257,7 +257,7 @@ impl ShardTask {
                 return self.barrier(injected, watermarks).await;
             }
             ShardEvent::Evict => {
-                self.measure(true).or_else(|failure| self.isolate_failure(failure))?
+                self.measure(true).await.or_else(|failure| self.isolate_failure(failure))?
             }
             ShardEvent::Timer => self.enter(0, true),
             ShardEvent::Relay(injected, jobs) => {
@@ -467,6 +467,7 @@ impl ShardTask {
             .map_err(ShardFailure::of_shard(&self.identity.head_label))?;
         if !self.ctx.is_cancelled() {
             self.measure(barrier.writes_state())
+                .await
                 .or_else(|failure| self.isolate_failure(failure))?;
         }
         self.report(&injected);
@@ -586,13 +587,13 @@ impl ShardTask {
     }
 
     /// Records the state size, and evicts if the node is over its limit.
-    fn measure(&mut self, is_state_written: bool) -> Result<(), ShardFailure> {
+    async fn measure(&mut self, is_state_written: bool) -> Result<(), ShardFailure> {
         let mut bytes = self.chain.measure_state();
         if let Some(share) =
             self.memory.report(bytes).or_else(|| failpoint::hit("actors_evict").then_some(0.3))
             && is_state_written
         {
-            self.chain.evict(share, &mut self.ctx)?;
+            self.chain.evict(share, &mut self.ctx).await?;
             bytes = self.chain.measure_state();
             self.memory.report(bytes);
         }

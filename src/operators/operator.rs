@@ -188,6 +188,12 @@ pub trait Operator: Send {
     /// Does a bounded piece of work.
     fn step(&mut self, cx: &mut OpContext) -> Result<OperatorStep>;
 
+    /// Whether the next `step` is not bounded, because it sorts what has come in this epoch. The task
+    /// then calls it on another thread, as it does when it closes a large epoch.
+    fn is_next_step_long(&self) -> bool {
+        false
+    }
+
     /// Delivers requested state.
     fn supply(&mut self, rows: StateRows, cx: &mut OpContext) -> Result<()>;
 

@@ -110,13 +110,17 @@ impl Operator for KeyedMaterializer {
         self.epoch_rows += chunk.num_rows();
         self.epoch.push(chunk.clone());
         self.pending = Some(chunk);
-        if self.epoch_rows > self.limit {
-            self.consolidate()?;
-        }
         Ok(())
     }
 
+    fn is_next_step_long(&self) -> bool {
+        self.epoch_rows > self.limit
+    }
+
     fn step(&mut self, _cx: &mut OpContext) -> Result<OperatorStep> {
+        if self.is_next_step_long() {
+            self.consolidate()?;
+        }
         Ok(match self.pending.take() {
             Some(chunk) if !chunk.is_empty() => OperatorStep::Emit(chunk),
             Some(_) | None => OperatorStep::Done,
