@@ -246,15 +246,20 @@ impl CallWorker {
                 return self.probe_after(batch, error, false);
             }
             Ok(CallOutcome::RetryAfter(pause, error)) => {
-                self.not_before = self.not_before.max(clock::now() + pause);
-                return self.retry(batch, &error);
+                self.retry(batch, &error);
+                self.paused_until = self.paused_until.max(clock::now() + pause);
+                self.not_before = self.not_before.max(self.paused_until);
+                return;
             }
             Ok(CallOutcome::Rejected(error) | CallOutcome::Failed(error)) | Err(error) => {
                 return self.retry(batch, &error);
             }
         };
         self.backoff.reset();
-        self.queue.set_outage(None);
+        // A request that was sent with this one may have paused the others.
+        if self.paused_until <= clock::now() {
+            self.queue.set_outage(None);
+        }
         match batch.fault.take() {
             Some((error, is_final)) => self.isolate(batch, error, is_final),
             None => {

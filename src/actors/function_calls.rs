@@ -11,7 +11,7 @@ use eddyline_operators::functions::channel::{FunctionChannel, FunctionRequest};
 use eddyline_protocol::function::{CallResults, Routine};
 use eddyline_protocol::{Fragment, JobStatus, OperatorKind};
 use eddyline_types::{Error, JobId, OperatorId, Result};
-use eddyline_udf::{CallProgress, FailurePolicy};
+use eddyline_udf::{CallProgress, Caller, FailurePolicy};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -115,11 +115,21 @@ impl FunctionCaller {
         }
     }
 
+    /// The job's owner.
+    fn caller(&self) -> Result<Caller> {
+        let catalog = self.shard_registry.config().catalog.borrow();
+        let relation = catalog.relations.get(&self.job.into());
+        let relation = relation
+            .ok_or_else(|| Error::unavailable("this node's catalog does not have the job yet"))?;
+        Ok(Caller::job(&catalog, &relation.owner))
+    }
+
     async fn attempt(&mut self, request: &FunctionRequest, generation: u64) -> Result<CallResults> {
         let (progress, name) =
             (Arc::new(CallProgress::default()), self.routine.function.name.clone());
         let mut call = eddyline_udf::call(
             self.routine.clone(),
+            self.caller()?,
             request.arguments.clone(),
             request.rows,
             FailurePolicy::Isolate,

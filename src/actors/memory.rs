@@ -5,6 +5,7 @@
 //! from them.
 
 use crate::expansion::{JobExpansion, ShardExpansion};
+use eddyline_ledger::{MemoryKind, MemoryLedger, MemoryReservation, OwnerName};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -35,6 +36,7 @@ pub struct StateMemory {
 pub struct ShardMemory {
     all: Arc<StateMemory>,
     held: u64,
+    reservation: MemoryReservation,
 }
 
 impl StateMemory {
@@ -89,8 +91,9 @@ impl StateMemory {
     }
 
     /// Registers a new shard.
-    pub fn share(self: &Arc<Self>) -> ShardMemory {
-        ShardMemory { all: self.clone(), held: 0 }
+    pub fn share(self: &Arc<Self>, owner: OwnerName) -> ShardMemory {
+        let reservation = MemoryLedger::global().owner(owner).reservation(MemoryKind::State);
+        ShardMemory { all: self.clone(), held: 0, reservation }
     }
 }
 
@@ -107,6 +110,7 @@ impl ShardMemory {
 
     /// Records the shard's usage. Returns the fraction to retain; `None`: no eviction is needed.
     pub fn report(&mut self, bytes: u64) -> Option<f64> {
+        self.reservation.record(bytes as usize);
         let change = bytes.wrapping_sub(std::mem::replace(&mut self.held, bytes));
         let all = self.all.held.fetch_add(change, Ordering::Relaxed).wrapping_add(change);
         let limit = self.all.limit();
@@ -127,7 +131,7 @@ mod tests {
     #[test]
     fn shards_give_back_in_proportion_to_what_all_hold() {
         let memory = StateMemory::new(1000);
-        let (mut a, mut b) = (memory.share(), memory.share());
+        let [mut a, mut b] = [(); 2].map(|()| memory.share(OwnerName::default()));
         assert_eq!((a.report(600), b.report(400)), (None, None));
         assert_eq!(b.report(1400), Some(0.375));
         assert_eq!(a.report(600), Some(0.375));

@@ -86,7 +86,14 @@ impl Default for WorkerConfig {
             open_source: default_source_opener(),
             open_sink: default_sink_opener(),
             alter_sink: Arc::new(|_, _| Box::pin(async { Ok(()) })),
-            open_endpoint: Arc::new(|_, spec| eddyline_connect::open_model(spec, spec)),
+            open_endpoint: Arc::new(|_, spec| {
+                let no_meta = || eddyline_types::Error::unsupported("caps need a meta service");
+                eddyline_connect::open_model(
+                    spec,
+                    spec,
+                    Arc::new(move |_| Box::pin(async move { Err(no_meta()) })),
+                )
+            }),
         }
     }
 }

@@ -35,6 +35,7 @@ pub use eddyline_formats::convert::DefaultValues;
 pub use eddyline_formats::infer::InferredSchema;
 pub use messages::UndecodedRecord;
 pub use messages::schema_registry::registered_columns;
+pub use models::caps::SpendRecorder;
 pub use models::external::{CallBudget, CallOutcome, ExternalFunction};
 pub use models::open_model;
 pub use sink::{SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams};

@@ -94,6 +94,7 @@ impl CdcHost for FrontendCdcHost {
             let mut session = frontend.open(SessionOptions {
                 protocol: ClientProtocol::Http,
                 user: source.owner.clone(),
+                proof: Default::default(),
                 database: eddyline_protocol::database::split_schema(&source.schema_name).0.into(),
                 peer: "background".into(),
                 settings: vec![("background_ddl".into(), "on".into())],

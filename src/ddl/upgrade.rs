@@ -81,6 +81,7 @@ async fn rebuild(frontend: &Frontend, relations: Vec<ObjectId>) -> Result<()> {
     let options = SessionOptions {
         protocol: ClientProtocol::Http,
         user: "root".into(),
+        proof: Default::default(),
         database: DATABASE.into(),
         peer: "upgrade".into(),
         settings,

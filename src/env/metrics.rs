@@ -116,6 +116,7 @@ const HELP: &[(&str, &str)] = &[
         "Memory usage by component, in bytes; the process component is the total",
     ),
     ("eddyline_memory_limit_bytes", "Value of the memory_limit setting, in bytes"),
+    ("eddyline_memory_reserved_bytes", "Memory in the ledger, by kind and role, in bytes"),
     (
         "eddyline_object_store_bytes_total",
         "Data read from and written to the object store, by operation, in bytes",
@@ -139,6 +140,10 @@ const HELP: &[(&str, &str)] = &[
     ("eddyline_operator_rows_in_total", "Number of input rows, by job and operator"),
     ("eddyline_operator_rows_out_total", "Number of output rows, by job and operator"),
     ("eddyline_panics_total", "Number of panics in statements, shards and background tasks"),
+    (
+        "eddyline_prepared_plan_evictions_total",
+        "Number of plans of prepared statements that were evicted",
+    ),
     ("eddyline_raft_applied_index", "Index of the last applied Raft log entry"),
     ("eddyline_raft_commit_seconds", "Time to commit a proposal to the Raft log, in seconds"),
     ("eddyline_raft_log_append_seconds", "Time to write Raft log entries to disk, in seconds"),

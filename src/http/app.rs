@@ -3,13 +3,14 @@
 //! A request's work runs as a task of the shared runtime and ends when the client goes away; the
 //! server's own threads only move bytes.
 
-use crate::auth::user;
+use crate::auth::{login, user};
 use crate::failure::HttpError;
 use crate::server::HttpServerOptions;
 use actix_web::{HttpRequest, web};
 use bytes::{Bytes, BytesMut};
 use eddyline_env::{clock, spawn};
 use eddyline_formats::{MissingColumns, RowBatchBuilder};
+use eddyline_ledger::MemoryKind;
 use eddyline_protocol::ErrorRecord;
 use eddyline_session::{ClientProtocol, Frontend, MemoryCharge, Session, SessionOptions};
 use eddyline_types::{Error, ErrorKind, ObjectId, SqlState};
@@ -31,6 +32,8 @@ pub(crate) struct HttpState {
     pub(crate) frontend: Frontend,
     pub(crate) options: HttpServerOptions,
     slots: Arc<Semaphore>,
+    /// Only superusers take these, when the others are taken.
+    reserved_slots: Arc<Semaphore>,
     /// By webhook table.
     missing_columns: Mutex<BTreeMap<ObjectId, MissingColumns>>,
 }
@@ -41,7 +44,8 @@ pub(crate) type RequestPermit = OwnedSemaphorePermit;
 impl HttpState {
     pub(crate) fn new(frontend: Frontend, options: HttpServerOptions) -> Self {
         let slots = Arc::new(Semaphore::new(options.max_requests.max(1)));
-        HttpState { frontend, options, slots, missing_columns: Mutex::default() }
+        let reserved_slots = Arc::new(Semaphore::new(frontend.limits().reserved_sessions));
+        HttpState { frontend, options, slots, reserved_slots, missing_columns: Mutex::default() }
     }
 
     /// The warnings about columns of a webhook table that no field of its requests fills.
@@ -59,7 +63,13 @@ impl HttpState {
     }
 
     /// Waits for a slot.
-    pub(crate) async fn admit(&self) -> Result<RequestPermit, HttpError> {
+    pub(crate) async fn admit(&self, request: &HttpRequest) -> Result<RequestPermit, HttpError> {
+        if self.slots.available_permits() == 0
+            && self.frontend.catalog().is_superuser(&user(request))
+            && let Ok(slot) = self.reserved_slots.clone().try_acquire_owned()
+        {
+            return Ok(slot);
+        }
         match clock::timeout(self.options.admission_wait, self.slots.clone().acquire_owned()).await
         {
             Some(Ok(slot)) => Ok(slot),
@@ -81,9 +91,11 @@ impl HttpState {
         database: Option<String>,
         settings: Vec<(String, String)>,
     ) -> Result<Session, HttpError> {
+        let (user, proof) = login(request);
         let options = SessionOptions {
             protocol: ClientProtocol::Http,
-            user: user(request),
+            user,
+            proof,
             database: database.unwrap_or_else(|| crate::database::name(request)),
             peer: request.peer_addr().map_or_else(String::new, |a| a.to_string()),
             settings,
@@ -141,7 +153,7 @@ impl HttpState {
         // The limit applies to the decompressed size.
         let mut payload = actix_web::dev::Decompress::from_headers(payload, request.headers());
         let mut body = BytesMut::new();
-        let mut held = self.frontend.budget().account(&user(request)).charge();
+        let mut held = self.frontend.budget().account(&user(request)).charge(MemoryKind::Request);
         let too_large = || {
             Error::user(
                 SqlState::LIMIT_EXCEEDED,

@@ -14,13 +14,16 @@ use actix_web::{HttpMessage, HttpRequest, ResponseError, web};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use eddyline_protocol::role::ROOT;
-use eddyline_session::LoginCredentials;
+use eddyline_session::{LoginCredentials, LoginProof};
 use eddyline_types::{Error, SqlState};
 use std::net::{IpAddr, Ipv4Addr};
 
 /// The user of a request, among its extensions.
 #[derive(Clone)]
-struct AuthenticatedUser(String);
+struct AuthenticatedUser(Login);
+
+/// A user, and how that was proved.
+pub(crate) type Login = (String, LoginProof);
 
 /// Authenticates a request.
 pub(crate) async fn guard(
@@ -40,7 +43,7 @@ pub(crate) async fn guard(
 /// These must answer during an election too.
 const MONITORING: [&str; 4] = ["/metrics", "/readyz", "/v1/health", "/healthz"];
 
-async fn authenticate(app: &HttpState, request: &ServiceRequest) -> Result<String, HttpError> {
+async fn authenticate(app: &HttpState, request: &ServiceRequest) -> Result<Login, HttpError> {
     if MONITORING.contains(&request.match_info().as_str()) {
         app.frontend.try_synchronize().await;
     } else {
@@ -78,26 +81,29 @@ async fn authenticate(app: &HttpState, request: &ServiceRequest) -> Result<Strin
             )
             .into());
         }
-        app.frontend.check_login(&user, &database)?;
+        app.frontend.check_login(&user.0, &database)?;
     }
     Ok(user)
 }
 
 /// The owner of the table, if the path is a signed webhook. Its sender authenticates by signature
 /// instead of a password.
-fn signed(app: &HttpState, request: &HttpRequest) -> Option<String> {
+fn signed(app: &HttpState, request: &HttpRequest) -> Option<Login> {
     let name = request.path().strip_prefix("/v1/webhooks/")?;
     let table = find(&app.catalog(request), name).ok()?;
     let has_secret = table.spec().is_some_and(eddyline_connect::is_signed_webhook);
-    has_secret.then(|| table.owner.clone())
+    has_secret.then(|| (table.owner.clone(), LoginProof::default()))
 }
 
 /// The authenticated user.
+pub(crate) fn login(request: &HttpRequest) -> Login {
+    let found = request.extensions().get::<AuthenticatedUser>().map(|user| user.0.clone());
+    found.unwrap_or_else(|| (ROOT.to_owned(), LoginProof::default()))
+}
+
+/// Its name.
 pub(crate) fn user(request: &HttpRequest) -> String {
-    request
-        .extensions()
-        .get::<AuthenticatedUser>()
-        .map_or_else(|| ROOT.to_owned(), |user| user.0.clone())
+    login(request).0
 }
 
 /// `Basic <base64 of name:password>`, `Bearer <token>`.

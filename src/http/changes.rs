@@ -22,6 +22,7 @@ use eddyline_env::{clock, spawn};
 use eddyline_formats::json_rows::{self, JsonRows};
 use eddyline_protocol::plan::change;
 use eddyline_session::{ChangeBatch, ChangeFeed, FeedEvent, FeedFrom};
+use eddyline_types::chunk::slices;
 use eddyline_types::{Epoch, Error, SqlState};
 use serde_json::json;
 use std::sync::Arc;
@@ -35,6 +36,7 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 const DEFINITION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const ROWS_PER_EVENT: usize = 1000;
+const EVENT_BYTES: usize = 256 << 10;
 /// Sent by a browser when it reconnects.
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 const EVENT_STREAM: &str = "text/event-stream";
@@ -117,7 +119,7 @@ async fn open(
         .or(last)
         .filter(|id| !id.is_empty());
     let relation = find(&app.catalog(request), name)?;
-    let slot = app.admit().await?;
+    let slot = app.admit(request).await?;
     let session = app.session(request, None, vec![])?;
     let (mut from, mut begins_again) = (from(asked.as_deref())?, false);
     if let Some(id) = &last {
@@ -127,20 +129,31 @@ async fn open(
             })?);
         begins_again = true;
     }
-    let feed = app
+    let (session, feed, from_rows) = app
         .work(async move {
             let _slot = slot;
-            match session.follow(&relation, from).await {
+            let (feed, from_rows) = match session.follow(&relation, from).await {
                 // The client's only remedy is a new snapshot, so send one.
                 Err(e) if begins_again && is_unknown_position(&e) => {
-                    Ok((session.follow(&relation, FeedFrom::Snapshot).await?, true))
+                    (session.follow(&relation, FeedFrom::Snapshot).await?, true)
                 }
-                feed => Ok((feed?, from == FeedFrom::Snapshot)),
-            }
+                feed => (feed?, from == FeedFrom::Snapshot),
+            };
+            Ok((session, feed, from_rows))
         })
         .await?;
     let (sender, receiver) = mpsc::channel(EVENT_QUEUE_LEN);
-    let task = AbortOnDrop(spawn::task("http changes", events(feed.0, feed.1, sender)));
+    let cancelled = session.serve_feed(&feed);
+    let task = AbortOnDrop(spawn::task("http changes", async move {
+        let error = tokio::select! {
+            error = cancelled => Some(error),
+            error = events(feed, from_rows, &sender) => error,
+        };
+        if let Some(error) = error {
+            let end = event("end", None, HttpError::from(error).to_json());
+            clock::timeout(SEND_TIMEOUT, sender.send(end)).await;
+        }
+    }));
     // Other upgrades, such as h2c, may be ignored.
     if request
         .headers()
@@ -197,16 +210,16 @@ impl Drop for AbortOnDrop {
     }
 }
 
-/// Sends events until the client leaves, or does not read.
-async fn events(mut feed: ChangeFeed, from_rows: bool, client: mpsc::Sender<Bytes>) {
-    let send = async |event: Bytes| {
-        clock::timeout(SEND_TIMEOUT, client.send(event)).await.is_some_and(|sent| sent.is_ok())
-    };
-    if from_rows
-        && !send(event("reset", None, json!({ "columns": json_rows::columns(feed.schema()) })))
-            .await
-    {
-        return;
+/// Sends events until the feed fails, and returns its error. `None`: the client has left, or does
+/// not read.
+async fn events(
+    mut feed: ChangeFeed,
+    from_rows: bool,
+    client: &mpsc::Sender<Bytes>,
+) -> Option<Error> {
+    let send = async |event: Bytes| clock::timeout(SEND_TIMEOUT, client.send(event)).await?.ok();
+    if from_rows {
+        send(event("reset", None, json!({ "columns": json_rows::columns(feed.schema()) }))).await?;
     }
     let (mut told, mut checked) = (clock::now(), clock::now());
     let progress = |feed: &ChangeFeed| {
@@ -216,14 +229,17 @@ async fn events(mut feed: ChangeFeed, from_rows: bool, client: mpsc::Sender<Byte
         feed.warning().into_iter().for_each(|warning| fields["warning"] = warning.into());
         event("progress", Some(feed.position()), fields)
     };
-    if !from_rows && !send(progress(&feed)).await {
-        return;
+    if !from_rows {
+        send(progress(&feed)).await?;
     }
     loop {
+        if let Err(error) = feed.check_access() {
+            return Some(error);
+        }
         if checked.elapsed() >= DEFINITION_CHECK_INTERVAL && feed.has_delivered(feed.position()) {
             checked = clock::now();
-            if feed.refresh_definition() && !send(progress(&feed)).await {
-                return;
+            if feed.refresh_definition() {
+                send(progress(&feed)).await?;
             }
         }
         let wait = PROGRESS_INTERVAL.saturating_sub(told.elapsed()).min(DEFINITION_CHECK_INTERVAL);
@@ -240,25 +256,14 @@ async fn events(mut feed: ChangeFeed, from_rows: bool, client: mpsc::Sender<Byte
                 Bytes::from_owner(part.text.get_or_init(|| changed(&part)).clone())
             }
             Some(Ok(FeedEvent::Rows(batch))) => {
-                for start in (0..batch.num_rows()).step_by(ROWS_PER_EVENT) {
-                    if !send(rows(
-                        &batch.slice(start, ROWS_PER_EVENT.min(batch.num_rows() - start)),
-                    ))
-                    .await
-                    {
-                        return;
-                    }
+                for part in slices(&batch, ROWS_PER_EVENT, EVENT_BYTES) {
+                    send(rows(&part)).await?;
                 }
                 continue;
             }
-            Some(Err(error)) => {
-                send(event("end", None, HttpError::from(error).to_json())).await;
-                return;
-            }
+            Some(Err(error)) => return Some(error),
         };
-        if !send(next).await {
-            return;
-        }
+        send(next).await?;
         told = clock::now();
     }
 }

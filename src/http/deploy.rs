@@ -56,7 +56,7 @@ pub(crate) async fn apply(
     let ApplyBody { files, variables, database, dry_run, prune, allow_state_loss } =
         query::body(&body)?;
     let sql = ApplyRequest { files, variables, dry_run, prune, allow_state_loss }.to_sql();
-    let slot = app.admit().await?;
+    let slot = app.admit(&request).await?;
     let mut session = app.session(&request, database, Vec::new())?;
     let max_bytes = app.options.max_json_bytes;
     let answer = app.work(async move {
@@ -77,7 +77,7 @@ pub(crate) async fn definitions(
     app: web::Data<HttpState>,
 ) -> Result<HttpResponse, HttpError> {
     refuse_parameters(&request)?;
-    let slot = app.admit().await?;
+    let slot = app.admit(&request).await?;
     let mut session = app.session(&request, None, Vec::new())?;
     let text = app.work(async move {
         let batches: Vec<_> =

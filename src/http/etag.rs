@@ -57,7 +57,7 @@ impl RelationEtag {
         else {
             return Ok(None);
         };
-        let slot = app.admit().await?;
+        let slot = app.admit(request).await?;
         let mut session = app.session(request, None, vec![])?;
         let relation = relation.clone();
         let epoch = app.work(async move {

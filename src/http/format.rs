@@ -11,9 +11,11 @@ use bytes::Bytes;
 use eddyline_env::spawn;
 use eddyline_formats::csv::CsvWriter;
 use eddyline_formats::json_rows::{self, JsonRows};
+use eddyline_ledger::MemoryKind;
 use eddyline_session::{
     ClientMemoryAccount, MemoryCharge, Notice, NoticeSeverity, Session, StatementOutcome,
 };
+use eddyline_types::chunk::slices;
 use eddyline_types::{Epoch, Error, SqlState};
 use futures::StreamExt;
 use serde::Deserialize;
@@ -21,6 +23,8 @@ use serde_json::json;
 use tokio::sync::mpsc;
 
 const RESPONSE_QUEUE_LEN: usize = 4;
+/// The rows that are encoded at a time.
+const PART_BYTES: usize = 256 << 10;
 
 /// How rows are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,7 +119,7 @@ pub(crate) struct JsonResponse {
 
 impl JsonResponse {
     pub(crate) fn new(account: &ClientMemoryAccount) -> Self {
-        JsonResponse { json: vec![], held: account.charge() }
+        JsonResponse { json: vec![], held: account.charge(MemoryKind::Result) }
     }
 
     /// Appends a field.
@@ -313,19 +317,26 @@ async fn send_rows(
     parts: &mpsc::Sender<Result<Bytes, Error>>,
 ) -> Result<(), Error> {
     let mut encoder = ResponseEncoder::new(format, &schema)?;
+    // A closed channel means that the client disconnected.
+    let send = async |part: Vec<u8>| part.is_empty() || parts.send(Ok(part.into())).await.is_ok();
     let mut next = first;
-    loop {
-        match next {
-            Some(batch) => encoder.write(&batch)?,
-            None => encoder.finish()?,
+    while let Some(batch) = next {
+        for part in slices(&batch, usize::MAX, PART_BYTES) {
+            encoder.write(&part)?;
+            if !send(encoder.take()).await {
+                return Ok(());
+            }
         }
-        let part = encoder.take();
-        // A closed channel means that the client disconnected.
-        if (!part.is_empty() && parts.send(Ok(part.into())).await.is_err()) || encoder.finished {
+        drop(batch);
+        // A feed that has no rows yet sends its header.
+        if !send(encoder.take()).await {
             return Ok(());
         }
         next = rows.next().await.transpose()?;
     }
+    encoder.finish()?;
+    send(encoder.take()).await;
+    Ok(())
 }
 
 /// Writes batches into a buffer that is taken after each.
@@ -333,7 +344,6 @@ struct ResponseEncoder {
     format: ResponseFormat,
     out: Vec<u8>,
     arrow: Option<StreamWriter<Vec<u8>>>,
-    finished: bool,
 }
 
 impl ResponseEncoder {
@@ -347,7 +357,7 @@ impl ResponseEncoder {
         } else {
             None
         };
-        Ok(ResponseEncoder { format, out, arrow, finished: false })
+        Ok(ResponseEncoder { format, out, arrow })
     }
 
     fn write(&mut self, batch: &RecordBatch) -> Result<(), Error> {
@@ -366,7 +376,6 @@ impl ResponseEncoder {
     }
 
     fn finish(&mut self) -> Result<(), Error> {
-        self.finished = true;
         if let Some(writer) = &mut self.arrow {
             writer.finish()?;
         }

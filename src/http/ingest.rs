@@ -43,7 +43,7 @@ pub(crate) async fn post(
         return Err(error.into());
     }
     let body = app.body(&request, payload).await?;
-    let slot = app.admit().await?;
+    let slot = app.admit(&request).await?;
     let mut session = app.session(&request, None, vec![])?;
     let name = RelationName::parse(&path);
     let done = app.work(async move {

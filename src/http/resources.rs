@@ -403,7 +403,7 @@ pub(crate) async fn alter(
     let relation = find_in(&app.catalog(&request), ResourceKind::parse(&path.0)?, &path.1)?;
     check_precondition(&request, true)?;
     let statements = alteration.statements(&relation)?;
-    let slot = app.admit().await?;
+    let slot = app.admit(&request).await?;
     let mut session = app.session(&request, None, change_settings(&request)?)?;
     let notices = app.work(async move {
         let (_slot, mut notices) = (slot, Vec::new());
@@ -463,7 +463,7 @@ async fn execute(
     begins: usize,
     settings: Vec<(String, String)>,
 ) -> Result<Vec<Notice>, HttpError> {
-    let slot = app.admit().await?;
+    let slot = app.admit(request).await?;
     let mut session = app.session(request, None, settings)?;
     let told = sql.clone();
     let done = app.work(async move {

@@ -71,7 +71,7 @@ pub(crate) async fn get(
         &crate::database::other_parameters(&request),
         format == ResponseFormat::Json,
     )?;
-    let slot = app.admit().await?;
+    let slot = app.admit(&request).await?;
     let mut session = app.session(&request, None, vec![])?;
     if format == ResponseFormat::Json {
         let max_bytes = app.options.max_json_bytes;
@@ -151,7 +151,7 @@ pub(crate) async fn lookup(
     }
     let lookup = LookupQuery::new(&relation, &asked)?;
     let sql = lookup.sql(&RelationName::parse(&path), asked.columns.as_deref());
-    let slot = app.admit().await?;
+    let slot = app.admit(&request).await?;
     let mut session = app.session(&request, None, vec![])?;
     let answer = app.work(async move {
         let _slot = slot;
@@ -237,7 +237,7 @@ async fn find_all(
         )?);
     }
     let count = asked.keys.len();
-    let slot = app.admit().await?;
+    let slot = app.admit(request).await?;
     let mut session = app.session(request, None, vec![])?;
     let answer = app.work(async move {
         let _slot = slot;
@@ -287,7 +287,7 @@ async fn find_one(
         return Ok(None);
     }
     let columns = positions(relation, None)?;
-    let slot = app.admit().await?;
+    let slot = app.admit(request).await?;
     let mut session = app.session(request, None, vec![])?;
     let (relation, max_bytes) = (relation.clone(), app.options.max_json_bytes);
     let answer = app.work(async move {
@@ -434,7 +434,7 @@ pub(crate) async fn objects(
     sql: String,
     parameters: Vec<Option<String>>,
 ) -> Result<Vec<Value>, HttpError> {
-    let slot = app.admit().await?;
+    let slot = app.admit(request).await?;
     let mut session = app.session(request, None, vec![])?;
     let max_bytes = app.options.max_json_bytes;
     let body = app

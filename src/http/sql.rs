@@ -51,7 +51,7 @@ pub(crate) async fn post(
     let format = ResponseFormat::of(&request)?;
     let body = app.body(&request, payload).await?;
     let asked = read(&request, &body)?;
-    let slot = app.admit().await?;
+    let slot = app.admit(&request).await?;
     let settings = asked
         .settings
         .iter()

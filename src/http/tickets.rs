@@ -1,7 +1,7 @@
 //! `POST /v1/tickets`, and the parameter `ticket` of a change feed.
 
 use crate::app::HttpState;
-use crate::auth::user;
+use crate::auth::{Login, login};
 use crate::failure::HttpError;
 use crate::rows::find;
 use crate::{database, query};
@@ -56,11 +56,9 @@ pub(crate) async fn post(
             format!("{} \"{}\" has no change feed", relation.kind().name(), relation.name),
         )
     })?;
-    let ticket = app.frontend.feed_ticket(
-        &user(&request),
-        relation.id,
-        eddyline_env::clock::unix_millis() + expires_in * 1000,
-    );
+    let (user, proof) = login(&request);
+    let expires_ms = eddyline_env::clock::unix_millis() + expires_in * 1000;
+    let ticket = app.frontend.feed_ticket(&user, &proof, relation.id, expires_ms)?;
     let path = database::url(
         &request,
         &FEED_ROUTES[route].replace("{name}", &query::encoded(&asked.relation)),
@@ -75,7 +73,7 @@ pub(crate) async fn post(
 
 /// The user of a request for a change feed that has a ticket. A bad one gets 403: on 401 a browser
 /// would ask for a password.
-pub(crate) fn holder(app: &HttpState, request: &HttpRequest) -> Option<Result<String, HttpError>> {
+pub(crate) fn holder(app: &HttpState, request: &HttpRequest) -> Option<Result<Login, HttpError>> {
     let ticket = request.query_string().split('&').find_map(|pair| pair.strip_prefix("ticket="))?;
     let name = FEED_ROUTES.iter().find_map(|route| {
         let (before, after) = route.split_once("{name}")?;

@@ -72,7 +72,7 @@ pub(crate) async fn post(
     let format = format.ok_or_else(|| {
         HttpError::bad_request("parameter \"format\" must be csv, json, parquet or avro")
     })?;
-    let (slot, max_bytes) = (app.admit().await?, app.options.max_json_bytes);
+    let (slot, max_bytes) = (app.admit(&request).await?, app.options.max_json_bytes);
     let mut session = app.session(&request, None, vec![])?;
     let answer = app.work(async move {
         let _slot = slot;

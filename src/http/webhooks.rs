@@ -50,7 +50,7 @@ pub(crate) async fn post(
     if rows.num_rows() == 0 {
         return Ok(HttpResponse::Ok().json(json!({ "rows": 0 })));
     }
-    let slot = app.admit().await?;
+    let slot = app.admit(&request).await?;
     let mut session = app.session(&request, None, vec![])?;
     let name = RelationName::parse(&path);
     let table = relation.id;

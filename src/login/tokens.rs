@@ -18,11 +18,10 @@ fn digest_of(text: &str) -> [u8; 32] {
     digest(&SHA256, text.as_bytes()).as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
-/// The user that a token authenticates.
-pub fn user_of<'a>(catalog: &'a Catalog, text: &str) -> Option<&'a str> {
+/// The valid token with this text, and its name.
+pub fn find<'a>(catalog: &'a Catalog, text: &str) -> Option<(&'a String, &'a AccessToken)> {
     let (digest, now) = (digest_of(text), clock::unix_millis());
-    let found = catalog.tokens.values().find(|token| token.digest == digest);
-    found.filter(|token| token.is_valid(now)).map(|token| token.user.as_str())
+    catalog.tokens.iter().find(|(_, token)| token.digest == digest && token.is_valid(now))
 }
 
 /// A new token's text, which is shown once, and what the catalog keeps of it. `expires_ms` is `None`

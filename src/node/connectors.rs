@@ -11,6 +11,7 @@ use eddyline_connect::{
 };
 use eddyline_ddl::cdc_host;
 use eddyline_env::clock;
+use eddyline_ledger::MemoryPlan;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::fault::RelationFault;
 use eddyline_protocol::{Catalog, Relation};
@@ -22,13 +23,6 @@ use eddyline_types::{Error, ObjectId, Result};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-
-/// A source transaction is applied in one epoch only up to the memory limit divided by this. Each
-/// operator holds the old and the new rows until the barrier, and the store their copies until the
-/// checkpoint.
-const TRANSACTION_SHARE: u64 = 64;
-/// The files that sinks are writing get the memory limit divided by this.
-const FILE_BUFFER_SHARE: u64 = 8;
 
 /// How long a connector waits for this node's catalog to have its relation.
 const CATALOG_WAIT: Duration = Duration::from_secs(5);
@@ -50,12 +44,11 @@ async fn wait_for_relation(meta: &MetaHandle, id: ObjectId) {
 }
 
 fn resources(config: &Config) -> ConnectorResources {
+    let plan = MemoryPlan::new(config.memory_limit_bytes);
     ConnectorResources {
-        writers: eddyline_formats::writer_pool::WriterPool::new(
-            (config.memory_limit_bytes / FILE_BUFFER_SHARE) as usize,
-        ),
+        writers: eddyline_formats::writer_pool::WriterPool::new(plan.sink_file_bytes()),
         spill_folder: config.data_dir.clone(),
-        epoch_bytes: (config.memory_limit_bytes / TRANSACTION_SHARE) as usize,
+        epoch_bytes: plan.source_transaction_bytes(),
     }
 }
 
@@ -76,7 +69,7 @@ pub(super) fn open_source(
         let capture = spec.is_cdc().then(|| CdcContext {
             source: relation,
             catalog: meta.watch_catalog(),
-            transaction_bytes: (limit / TRANSACTION_SHARE) as usize,
+            transaction_bytes: MemoryPlan::new(limit).source_transaction_bytes(),
             is_memory_short: Arc::new(move || super::memory::is_under_pressure(limit)),
             spool_dir: spool_dir.clone(),
             host: cdc_host(frontend.clone(), relation),
@@ -202,7 +195,12 @@ pub(super) fn open_endpoint(vault: &Arc<SecretVault>, meta: &MetaHandle) -> Open
             access: &AccessPolicy::default(),
             catalog: &catalog,
         };
-        authorizer.endpoint(relation_of(&catalog, relation)?, spec)
+        let meta = meta.clone();
+        let record: eddyline_connect::SpendRecorder = Arc::new(move |spend| {
+            let meta = meta.clone();
+            Box::pin(async move { meta.change_catalog(CatalogChange::Spend(spend)).await })
+        });
+        authorizer.endpoint(relation_of(&catalog, relation)?, spec, record)
     })
 }
 

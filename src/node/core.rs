@@ -24,6 +24,7 @@ use anyhow::{Context, Result};
 use eddyline_actors::{CompactionConfig, SharedSegments, StreamWorker, WorkerConfig};
 use eddyline_env::clock;
 use eddyline_env::spawn;
+use eddyline_ledger::MemoryPlan;
 use eddyline_login::tls::ServerTls;
 use eddyline_objects::ObjectStorage;
 use eddyline_protocol::StoreVersion;
@@ -85,7 +86,7 @@ pub struct Core {
     pub(super) roles: Vec<NodeRole>,
     pub(super) meta: MetaHandle,
     ownership: Arc<StoreOwnership>,
-    store: Store,
+    pub(super) store: Store,
     pub(super) worker: Option<StreamWorker>,
     frontend: Frontend,
     system: Arc<NodeSystemState>,
@@ -229,11 +230,12 @@ impl<'a> CoreBuilder<'a> {
     ) -> Result<StreamWorker> {
         let (config, store, NodeContext { node, meta, vault, peers, .. }) =
             (self.config, &self.store, &self.base);
+        let plan = MemoryPlan::new(config.memory_limit_bytes);
         let mut settings = WorkerConfig {
             backfill_rows: config.backfill_rows,
-            backfill_bytes: config.memory_limit_bytes / memory::BACKFILL_SHARE,
+            backfill_bytes: plan.backfill_bytes(false) as u64,
             keeps_past: !config.time_travel_retention.is_zero(),
-            state_bytes: memory::state_share(config.memory_limit_bytes),
+            state_bytes: plan.state_bytes().1 as u64,
             shared_segments: self.shared_segments.clone(),
             catalog: meta.watch_catalog(),
             open_source: open_source(vault, meta, config, frontend.clone()),
@@ -284,7 +286,7 @@ impl<'a> CoreBuilder<'a> {
         );
         self.background(
             "memory",
-            Box::pin(memory::watch(worker.clone(), store.clone(), config.memory_limit_bytes)),
+            Box::pin(memory::watch(worker.clone(), config.memory_limit_bytes)),
         );
         Ok(worker)
     }
@@ -355,9 +357,10 @@ impl<'a> CoreBuilder<'a> {
             None if config.read_only => Arc::new(ReadOnlyTables),
             None => Arc::new(worker.context("a standalone server has a worker")?.clone()),
         };
+        let plan = MemoryPlan::new(config.memory_limit_bytes);
         let limits = FrontendLimits {
-            query_memory_bytes: (config.memory_limit_bytes / 4) as usize,
-            client_memory_bytes: (config.memory_limit_bytes / 4) as usize,
+            query_memory_bytes: plan.query_bytes(),
+            client_memory_bytes: plan.client_bytes(),
             session_defaults: config.session_defaults.clone(),
             access: config.access.clone(),
             is_read_only: config.read_only,
@@ -421,29 +424,26 @@ async fn with_disk_cache(objects: ObjectStorage, config: &Config) -> Result<Obje
 /// The store's shares of memory and cores.
 fn store_config(config: &Config) -> StoreConfig {
     let defaults = StoreConfig::default();
-    let eighth = (config.memory_limit_bytes / 8) as usize;
+    let plan = MemoryPlan::new(config.memory_limit_bytes);
     let has_shards =
         config.cluster.as_ref().is_none_or(|cluster| cluster.roles.contains(&NodeRole::Compute));
     // A subcompaction holds up to four output files: one being built, one queued and two being
     // uploaded.
-    let (cores, output_bytes) = if has_shards {
-        (config.parallelism / 2, eighth / 2)
-    } else {
-        (config.parallelism, eighth)
-    };
+    let output_bytes = plan.compaction_bytes(has_shards);
+    let cores = if has_shards { config.parallelism / 2 } else { config.parallelism };
     let compaction_slots = (cores as usize)
         .min(output_bytes / defaults.file_size_bytes)
         .max(defaults.compaction_slots);
     StoreConfig {
         file_size_bytes: defaults.file_size_bytes.min(output_bytes / compaction_slots),
         compaction_slots,
-        block_cache_bytes: eighth,
-        shared_buffer_bytes: eighth,
-        prefetch_bytes: eighth / 2,
-        spill_bytes: defaults.spill_bytes.min(eighth / 4),
+        block_cache_bytes: plan.block_cache_bytes().1,
+        shared_buffer_bytes: plan.shared_buffer_bytes(),
+        prefetch_bytes: plan.prefetch_bytes(),
+        spill_bytes: defaults.spill_bytes.min(plan.transaction_bytes()),
         spill_folder: config.data_dir.to_path_buf(),
         flush_interval: config.flush_interval,
-        memtable_bytes: defaults.memtable_bytes.min(config.memory_limit_bytes / 64),
+        memtable_bytes: defaults.memtable_bytes.min(plan.memtable_bytes() as u64),
         ..defaults
     }
 }

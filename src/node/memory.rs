@@ -1,18 +1,10 @@
-//! Keeps the process near its memory limit by adjusting the budget of operator state.
-//!
-//! Caches and buffers have fixed shares. Memory of queries, connections and the allocator is
-//! measured only through the resident set size.
+//! Keeps the process near its memory limit by adjusting the budgets of operator state and backfills.
 
 use eddyline_actors::StreamWorker;
 use eddyline_env::clock;
-use eddyline_store::Store;
+use eddyline_ledger::MemoryPlan;
 use std::time::Duration;
 
-/// Between two checkpoints, all backfills together read the memory limit divided by this. Operators
-/// hold several copies of a row.
-pub(super) const BACKFILL_SHARE: u64 = 32;
-/// The same near the limit.
-const SCARCE_BACKFILL_SHARE: u64 = 128;
 /// Backfills keep uploads and compactions busy, so they need further headroom: a sixth of the
 /// limit, up to this.
 const MAX_BACKFILL_HEADROOM: u64 = 256 << 20;
@@ -27,14 +19,8 @@ const TARGET_FRACTION: f64 = 0.94;
 /// of megabytes, whatever the limit.
 const MIN_HEADROOM: u64 = 64 << 20;
 
-/// The initial and maximum budget of operator state.
-pub(crate) fn state_share(limit: u64) -> u64 {
-    limit / 8 * 3
-}
-
 /// Adjusts the budget until the future is dropped.
-pub(crate) async fn watch(worker: StreamWorker, store: Store, limit: u64) {
-    metrics::gauge!("eddyline_memory_limit_bytes").set(limit as f64);
+pub(crate) async fn watch(worker: StreamWorker, limit: u64) {
     let backfills = worker.backfill_budget();
     let headroom = MAX_BACKFILL_HEADROOM.min(limit / 6);
     let mut before = 0;
@@ -43,15 +29,6 @@ pub(crate) async fn watch(worker: StreamWorker, store: Store, limit: u64) {
         let resident = resident_bytes();
         if let Some(resident) = resident {
             state.set_limit(next_share(limit, resident, state.limit(), state.held()));
-        }
-        let parts = [
-            ("process", resident.unwrap_or(0)),
-            ("state", state.held()),
-            ("block_cache", store.cached_bytes() as u64),
-            ("shared_buffer", store.buffered_bytes() as u64),
-        ];
-        for (part, bytes) in parts {
-            metrics::gauge!("eddyline_memory_bytes", "component" => part).set(bytes as f64);
         }
         // While the process grows, it is sampled often enough to act before the limit.
         let samples =
@@ -67,14 +44,8 @@ pub(crate) async fn watch(worker: StreamWorker, store: Store, limit: u64) {
             let now = resident_bytes().unwrap_or(0);
             let expected = now + now.saturating_sub(last) * u64::from(samples);
             state.set_exceeded(Some(limit).filter(|limit| expected > *limit));
-            backfills.set_limit(
-                limit
-                    / if now + 3 * headroom > limit {
-                        SCARCE_BACKFILL_SHARE
-                    } else {
-                        BACKFILL_SHARE
-                    },
-            );
+            let is_near_limit = now + 3 * headroom > limit;
+            backfills.set_limit(MemoryPlan::new(limit).backfill_bytes(is_near_limit) as u64);
             if backfills.is_in_use() {
                 state.set_limit(state.limit().min(next_share(
                     limit,
@@ -96,8 +67,8 @@ fn next_share(limit: u64, resident: u64, share: u64, held: u64) -> u64 {
     // Cutting the part of the share that is not in use would free nothing.
     let share = if room < 0.0 { share.min(held) } else { share };
     let change = if room < 0.0 { room / 4.0 } else { (room / 32.0).min(limit as f64 / 256.0) };
-    let most = state_share(limit);
-    ((share as f64 + change).max(0.0) as u64).clamp(most / 4, most)
+    let (least, most) = MemoryPlan::new(limit).state_bytes();
+    ((share as f64 + change).max(0.0) as u64).clamp(least as u64, most as u64)
 }
 
 /// Whether the process has no room for a burst of work.
@@ -107,8 +78,13 @@ pub(crate) fn is_under_pressure(limit: u64) -> bool {
 
 /// The resident set size, if the system reports it.
 fn resident_bytes() -> Option<u64> {
+    status_bytes("VmRSS")
+}
+
+/// A size in `/proc/self/status`.
+pub(super) fn status_bytes(field: &str) -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let line = status.lines().find_map(|l| l.strip_prefix("VmRSS:"))?;
+    let line = status.lines().find_map(|l| l.strip_prefix(field)?.strip_prefix(':'))?;
     Some(line.split_whitespace().next()?.parse::<u64>().ok()? * 1024)
 }
 
@@ -124,7 +100,7 @@ mod tests {
             (0..500).for_each(|_| share = next_share(limit, rest + share, share, share));
             share
         };
-        let most = state_share(limit);
+        let most = MemoryPlan::new(limit).state_bytes().1 as u64;
         let crowded = settle(800 << 20, most);
         let held = (800u64 << 20) + crowded;
         assert!(held.abs_diff((limit as f64 * TARGET_FRACTION) as u64) < 8 << 20, "{held}");

@@ -18,6 +18,7 @@ mod dml_router;
 mod identity;
 mod locks;
 mod memory;
+mod memory_pressure;
 mod migration;
 mod outage;
 mod ownership;
@@ -38,6 +39,7 @@ use crate::config::Config;
 use anyhow::{Context, Result, anyhow};
 use eddyline_actors::StreamWorker;
 use eddyline_env::{clock, spawn};
+use eddyline_ledger::{MemoryLedger, MemoryPlan};
 use eddyline_objects::ObjectStorage;
 use eddyline_protocol::control::StatsByJob;
 use eddyline_protocol::node::NodeRole;
@@ -108,9 +110,12 @@ impl Node {
     pub async fn start(config: Config) -> Result<Node> {
         eddyline_env::metrics::install();
         eddyline_session::budget::set_process_limit(config.memory_limit_bytes as usize);
+        MemoryLedger::global().set_plan(MemoryPlan::new(config.memory_limit_bytes));
         eddyline_udf::set_python_interpreter(&config.python);
         create_data_dir(&config.data_dir)?;
         let core = Box::pin(start_core(&config)).await?;
+        let pressure = memory_pressure::watch(core.store.clone());
+        spawn::task("memory-pressure", core.stop.clone().run_until_cancelled_owned(pressure));
         let meta = core.meta.clone();
         let stop = core.stop.clone();
         spawn::task("metrics-upkeep", async move {

@@ -13,6 +13,7 @@ use crate::session::{SessionFactory, StatementSignature, WireSession};
 use crate::wire::{Disconnect, PortalRows, WireStream};
 use bytes::Bytes;
 use eddyline_env::clock;
+use eddyline_ledger::MemoryKind;
 use eddyline_login::scram::ScramExchange;
 use eddyline_login::tls::TlsIdentity;
 use eddyline_session::{
@@ -106,9 +107,9 @@ async fn run<E: SessionFactory>(
     if minor > 0 || !unknown.is_empty() {
         wire.replies.negotiate_version(&unknown);
     }
-    let options = options(peer, parameters);
+    let mut options = options(peer, parameters);
     engine.synchronize_catalog().await;
-    if let Some(exchange) = engine.challenge(&options.user).map_err(Disconnect::Fatal)? {
+    if let Some(exchange) = engine.challenge(&mut options).map_err(Disconnect::Fatal)? {
         let _turn = clock::timeout(STARTUP_TIMEOUT, engine.login_permit(peer.ip()))
             .await
             .ok_or_else(authentication_timeout)?;
@@ -222,6 +223,7 @@ fn options(peer: SocketAddr, parameters: Vec<(String, String)>) -> SessionOption
     let mut options = SessionOptions {
         protocol: ClientProtocol::Postgres,
         user: "root".into(),
+        proof: Default::default(),
         database: "dev".into(),
         peer: peer.to_string(),
         settings: Vec::new(),
@@ -562,8 +564,12 @@ impl<C: WireSession> WireConnection<'_, C> {
         self.wire.replies.copy_response(b'G', columns.len(), copy.options.binary);
         let decoder = CopyDecoder::new(&copy.options, self.wire.replies.text_settings, &columns);
         let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
-        let receiving =
-            copy_in::receive(self.wire, decoder, self.client.account().charge(), sender);
+        let receiving = copy_in::receive(
+            self.wire,
+            decoder,
+            self.client.account().charge(MemoryKind::Request),
+            sender,
+        );
         let rows = futures::stream::poll_fn(move |context| receiver.poll_recv(context));
         tokio::select! {
             biased;

@@ -10,6 +10,7 @@ use crate::session::{StatementSignature, WireSession};
 use crate::wire::{Disconnect, PortalRows};
 use crate::{array_dimensions, parameters};
 use arrow::array::ArrayRef;
+use eddyline_ledger::MemoryKind;
 use eddyline_session::{
     CommandTag, MemoryCharge, StatementOutcome, SuspendedStatement, TransactionStatus,
 };
@@ -140,14 +141,22 @@ impl<C: WireSession> WireConnection<'_, C> {
             .with_hint("Use DEALLOCATE to release unused statements.")));
         }
         let hints: Vec<_> = types.iter().map(|oid| sql_types::from_oid(*oid)).collect();
-        let prepared =
-            match name.is_empty().then(|| self.client.cached_statement(sql, &hints)).flatten() {
-                None => match self.prepare_text(sql, &hints).await? {
-                    Ok(prepared) => prepared,
-                    Err(e) => return Ok(Err(e)),
-                },
-                cached => cached,
-            };
+        let cached = if name.is_empty() {
+            self.client.cached_statement(sql, &hints)
+        } else {
+            self.client.shared_named_statement(sql, &hints)
+        };
+        let prepared = match cached {
+            None => match self.prepare_text(sql, &hints).await? {
+                Ok(Some(new)) if !name.is_empty() => self.client.named_statement(new).map(Some),
+                other => other,
+            },
+            cached => Ok(cached),
+        };
+        let prepared = match prepared {
+            Ok(prepared) => prepared,
+            Err(e) => return Ok(Err(e)),
+        };
         let oids = prepared
             .as_ref()
             .map(|prepared| parameters::wire_oids(&types, prepared.parameters()))
@@ -198,7 +207,7 @@ impl<C: WireSession> WireConnection<'_, C> {
             ));
         }
         let bytes = values.iter().map(|value| value.get_array_memory_size()).sum();
-        let held = self.client.account().hold(bytes)?;
+        let held = self.client.account().hold(MemoryKind::Request, bytes)?;
         let portal = Portal {
             statement,
             formats: bind.result_formats,

@@ -8,9 +8,9 @@ use eddyline_login::scram::ScramExchange;
 use eddyline_login::throttle::LoginPermit;
 use eddyline_login::tls::ServerTls;
 use eddyline_session::{
-    CancelKey, ClientMemoryAccount, ClientMemoryBudget, ClientProtocol, CopyIn, Frontend,
-    PreparedStatement, RowStream, Session, SessionInbox, SessionOptions, SessionStatement,
-    StatementOutcome, SuspendedStatement, TimeLimit, TransactionStatus,
+    CancelKey, ClientMemoryAccount, ClientMemoryBudget, ClientProtocol, ClientStatement, CopyIn,
+    Frontend, RowStream, Session, SessionInbox, SessionOptions, SessionStatement, StatementOutcome,
+    SuspendedStatement, TimeLimit, TransactionStatus,
 };
 use eddyline_types::{Error, Result, SqlState};
 use std::future::Future;
@@ -25,8 +25,7 @@ pub trait SessionFactory: Clone + Send + Sync + 'static {
         std::future::ready(())
     }
     /// Starts a SCRAM exchange; `None`: no authentication is required.
-    fn challenge(&self, user: &str) -> Result<Option<ScramExchange>> {
-        let _ = user;
+    fn challenge(&self, _options: &mut SessionOptions) -> Result<Option<ScramExchange>> {
         Ok(None)
     }
     /// Waits for the login throttle. Hold the permit until the login is accepted or rejected.
@@ -122,6 +121,18 @@ pub trait WireSession: Send + 'static {
     ) -> Option<Arc<Self::Prepared>> {
         None
     }
+    /// The same for a statement that gets a name.
+    fn shared_named_statement(
+        &self,
+        _sql: &str,
+        _hints: &[Option<DataType>],
+    ) -> Option<Arc<Self::Prepared>> {
+        None
+    }
+    /// The form in which a statement that was just prepared is kept under a name.
+    fn named_statement(&self, prepared: Arc<Self::Prepared>) -> Result<Arc<Self::Prepared>> {
+        Ok(prepared)
+    }
     /// Suspends the statement whose rows were being sent.
     fn suspend(&self) -> SuspendedStatement {
         SuspendedStatement::default()
@@ -187,8 +198,8 @@ impl SessionFactory for Frontend {
         Frontend::synchronize_catalog(self).await
     }
 
-    fn challenge(&self, user: &str) -> Result<Option<ScramExchange>> {
-        Frontend::challenge(self, user)
+    fn challenge(&self, options: &mut SessionOptions) -> Result<Option<ScramExchange>> {
+        Frontend::challenge(self, options)
     }
 
     async fn login_permit(&self, peer: IpAddr) -> Option<LoginPermit> {
@@ -208,13 +219,13 @@ impl SessionFactory for Frontend {
     }
 
     fn max_sessions(&self) -> usize {
-        self.limits().max_sessions
+        self.limits().sessions(true)
     }
 }
 
 impl WireSession for Session {
     type Statement = SessionStatement;
-    type Prepared = PreparedStatement;
+    type Prepared = ClientStatement;
 
     fn cancel_key(&self) -> CancelKey {
         Session::cancel_key(self)
@@ -264,20 +275,25 @@ impl WireSession for Session {
         &mut self,
         statement: &SessionStatement,
         hints: &[Option<DataType>],
-    ) -> Result<Arc<PreparedStatement>> {
-        Session::prepare(self, statement, hints).await
+    ) -> Result<Arc<ClientStatement>> {
+        Ok(Arc::new(ClientStatement::Unnamed(Session::prepare(self, statement, hints).await?)))
     }
 
     async fn execute(
         &mut self,
-        prepared: &PreparedStatement,
+        prepared: &ClientStatement,
         parameters: &[ArrayRef],
     ) -> Result<StatementOutcome> {
-        Session::execute(self, prepared, parameters).await
+        self.execute_described(prepared, parameters).await
     }
 
-    async fn execute_simple(&mut self, prepared: &PreparedStatement) -> Result<StatementOutcome> {
-        self.execute_text(prepared.statement.text(), prepared, &[]).await
+    async fn execute_simple(&mut self, prepared: &ClientStatement) -> Result<StatementOutcome> {
+        match prepared {
+            ClientStatement::Unnamed(own) => {
+                self.execute_text(own.statement.text(), own, &[]).await
+            }
+            ClientStatement::Named(_) => self.execute_described(prepared, &[]).await,
+        }
     }
 
     async fn execute_cached(&mut self, sql: &str) -> Option<Result<StatementOutcome>> {
@@ -289,8 +305,24 @@ impl WireSession for Session {
         &mut self,
         sql: &str,
         hints: &[Option<DataType>],
-    ) -> Option<Arc<PreparedStatement>> {
-        Session::cached_statement(self, sql, hints)
+    ) -> Option<Arc<ClientStatement>> {
+        Session::cached_statement(self, sql, hints).map(ClientStatement::Unnamed).map(Arc::new)
+    }
+
+    fn shared_named_statement(
+        &self,
+        sql: &str,
+        hints: &[Option<DataType>],
+    ) -> Option<Arc<ClientStatement>> {
+        Session::shared_named_statement(self, sql, hints).map(Arc::new)
+    }
+
+    fn named_statement(&self, prepared: Arc<ClientStatement>) -> Result<Arc<ClientStatement>> {
+        match Arc::try_unwrap(prepared) {
+            Ok(ClientStatement::Unnamed(own)) => Session::named_statement(self, own).map(Arc::new),
+            Ok(named) => Ok(Arc::new(named)),
+            Err(held_elsewhere) => Ok(held_elsewhere),
+        }
     }
 
     fn suspend(&self) -> SuspendedStatement {
@@ -326,7 +358,7 @@ impl WireSession for Session {
         TextSettings { encoding, style }
     }
 
-    fn note_wire_statement(&mut self, name: &str, prepared: Option<Arc<PreparedStatement>>) {
+    fn note_wire_statement(&mut self, name: &str, prepared: Option<Arc<ClientStatement>>) {
         Session::note_wire_statement(self, name, prepared);
     }
 
@@ -356,16 +388,16 @@ impl WireSession for Session {
     }
 }
 
-impl StatementSignature for PreparedStatement {
+impl StatementSignature for ClientStatement {
     fn parameters(&self) -> &[DataType] {
-        &self.parameters
+        ClientStatement::parameters(self)
     }
 
     fn result(&self) -> Option<&SchemaRef> {
-        self.result.as_ref()
+        ClientStatement::result(self)
     }
 
     fn ignores_dimensions(&self, number: usize) -> bool {
-        self.statement.ignores_dimensions(number)
+        ClientStatement::ignores_dimensions(self, number)
     }
 }

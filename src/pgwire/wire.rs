@@ -10,6 +10,7 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use bytes::BytesMut;
 use eddyline_env::clock;
+use eddyline_ledger::MemoryKind;
 use eddyline_session::{
     ClientMemoryAccount, CopyOptions, MemoryCharge, RowStream, SessionInbox, TimeLimit,
 };
@@ -149,7 +150,7 @@ impl WireStream {
 
     /// After authentication: charges further input to `account`.
     pub fn admit(&mut self, account: &ClientMemoryAccount) {
-        self.input.held = Some(account.charge());
+        self.input.held = Some(account.charge(MemoryKind::Request));
     }
 
     /// Whether the first byte of the connection is this one.

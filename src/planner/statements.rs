@@ -102,6 +102,7 @@ fn bind_tree(binder: &Binder<'_>) -> Result<BoundStatement> {
         StatementTree::Nothing { tag } => Ok(BoundStatement::Nothing { tag }),
         StatementTree::Copy(tree) => copy::bind_copy(binder, tree),
         StatementTree::Rows(tree) => bulk_insert::bind_rows(binder, tree),
+        StatementTree::ParameterRows(tree) => bulk_insert::bind_parameter_rows(binder, tree),
         StatementTree::Sql(statement) => bind_sql(binder, statement),
     }
 }

@@ -1,7 +1,7 @@
 //! User-defined functions. Calls of those in SQL are inlined before planning. One in another
 //! language is a [`Routine`].
 
-use crate::codec::since;
+use crate::codec::{added_in, since};
 use arrow::array::{ArrayRef, BooleanArray, UInt32Array};
 use arrow::datatypes::{DataType, Field};
 use eddyline_types::{Error, Result};
@@ -24,6 +24,10 @@ pub struct FunctionDef {
     /// `None`: it is written in SQL.
     #[serde(deserialize_with = "since::<25, _, _>")]
     pub procedural: Option<ProceduralDef>,
+    /// A call without a schema means the built-in function of its name, although that could yield to
+    /// a user's. Decided once, so that no later change gives a function's callers another one.
+    #[serde(deserialize_with = "since::<27, _, _>", serialize_with = "added_in::<27, _, _>")]
+    pub needs_schema: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

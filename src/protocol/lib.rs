@@ -32,6 +32,7 @@ pub mod function;
 pub mod initial_default;
 mod lost_state;
 pub mod memtable;
+pub mod model_cap;
 pub mod node;
 pub mod persistent;
 pub mod plan;

@@ -213,6 +213,7 @@ pub enum RejectionCode {
     DuplicateDatabase,
     UndefinedDatabase,
     Quarantined,
+    CapReached,
 }
 
 impl ChangeRejection {
@@ -248,6 +249,9 @@ impl ChangeRejection {
             RejectionCode::DuplicateDatabase => Error::user(SqlState("42P04"), &self.message),
             RejectionCode::UndefinedDatabase => {
                 Error::user(SqlState::INVALID_CATALOG_NAME, &self.message)
+            }
+            RejectionCode::CapReached => {
+                Error::user(SqlState::CONFIGURATION_LIMIT_EXCEEDED, &self.message)
             }
             RejectionCode::InvalidGrant => Error::user(SqlState("0LP01"), &self.message),
             RejectionCode::Stale | RejectionCode::BrokenGraph => Error::internal(&self.message),

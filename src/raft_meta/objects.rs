@@ -8,6 +8,7 @@ use eddyline_protocol::backfill::{FailedJob, JobOptions};
 use eddyline_protocol::catalog::{CatalogChange, ConnectionDef, SecretDef, secret_reference};
 use eddyline_protocol::database::split_schema;
 use eddyline_protocol::fault::RelationFault;
+use eddyline_protocol::model_cap::ModelSpend;
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::sequence::Sequence;
 use eddyline_protocol::{Catalog, ColumnDef, FragmentHead, Relation};
@@ -117,6 +118,7 @@ impl MetaState {
             C::SetFailedJob(id, failed) => self.set_failed_job(*id, failed),
             C::Advisory(change) => self.change_advisory_locks(change),
             C::Store(change) => Ok(self.change_store(change)),
+            C::Spend(spend) => self.spend(spend),
             C::SetFaults(faults) => self.set_faults(faults),
             C::ExpirePredecessors(now_ms) => Ok(self.expire_predecessors(*now_ms)),
         }
@@ -140,7 +142,20 @@ impl MetaState {
         if !self.catalog.connections.contains_key(name) {
             return Err(undefined("connection", name));
         }
+        self.model_usage.remove(name);
         self.edit(|catalog| catalog.connections.remove(name))
+    }
+
+    fn spend(&mut self, spend: &ModelSpend) -> ChangeResult {
+        let name = &spend.connection;
+        let before = self.model_usage.get(name).copied().unwrap_or_default();
+        let after = spend.added_to(before).map_err(|(option, cap)| {
+            let message =
+                format!("connection \"{name}\" has reached {option} = {cap} for this period");
+            ChangeRejection::new(RejectionCode::CapReached, message)
+        })?;
+        self.model_usage.insert(name.clone(), after);
+        Ok(ChangeOutcome::Done)
     }
 
     fn set_connector_options(

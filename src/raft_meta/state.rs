@@ -11,6 +11,7 @@ use crate::command::{
 use crate::store_record::StoreRecord;
 use eddyline_protocol::advisory::AdvisoryLocks;
 use eddyline_protocol::backfill::FailedJob;
+use eddyline_protocol::model_cap::ModelUsage;
 use eddyline_protocol::node::{NodeInfo, NodeRole};
 use eddyline_protocol::persistent::PersistentMap;
 use eddyline_protocol::plan::NextIds;
@@ -89,6 +90,12 @@ pub struct MetaState {
         serialize_with = "codec::added_in::<27, _, _>"
     )]
     pub void_shards: PersistentMap<JobId, u64>,
+    /// By the name of a connection that has caps.
+    #[serde(
+        deserialize_with = "codec::since::<27, _, _>",
+        serialize_with = "codec::added_in::<27, _, _>"
+    )]
+    pub model_usage: PersistentMap<String, ModelUsage>,
 }
 
 /// Generations retained per job. Commit waiters time out long before this many have passed.
@@ -132,6 +139,7 @@ impl Default for MetaState {
             next_row_id: 0,
             store: StoreRecord::default(),
             void_shards: PersistentMap::new(),
+            model_usage: PersistentMap::new(),
         }
     }
 }

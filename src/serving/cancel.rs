@@ -4,6 +4,7 @@
 
 use eddyline_env::{clock, watchdog};
 use eddyline_expr::cancellation::CancellationCheck;
+use eddyline_ledger::{MemoryOwner, OwnerName};
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use parking_lot::Mutex;
 use std::future::Future;
@@ -47,9 +48,25 @@ pub struct CancelToken(Arc<CancelState>);
 struct CancelState {
     reason: watch::Sender<Option<CancelReason>>,
     deadline: Mutex<Option<clock::Instant>>,
+    owner: Option<MemoryOwner>,
 }
 
 impl CancelToken {
+    /// The token of a session's statement.
+    pub fn of(owner: MemoryOwner) -> Self {
+        CancelToken(Arc::new(CancelState { owner: Some(owner), ..CancelState::default() }))
+    }
+
+    /// A token with the same owner that is cancelled on its own.
+    pub fn detached(&self) -> Self {
+        self.0.owner.clone().map(CancelToken::of).unwrap_or_default()
+    }
+
+    /// In whose name the statement reserves memory.
+    pub fn owner(&self) -> OwnerName {
+        self.0.owner.as_ref().map(|owner| owner.name().clone()).unwrap_or_default()
+    }
+
     /// Cancels the statement. The first reason wins.
     pub fn cancel(&self, reason: CancelReason) {
         self.0.reason.send_if_modified(|slot| {

@@ -23,6 +23,7 @@ mod profile;
 pub mod provider;
 pub mod query;
 pub mod reader;
+mod result_queue;
 pub mod sequences;
 pub mod statistics;
 mod term_index;

@@ -1,9 +1,12 @@
-//! The memory pool that all queries share.
+//! The memory pool that all queries share, and each query's part of it in the ledger.
 
-use datafusion::common::Result;
+use datafusion::common::{Result, resources_err};
 use datafusion::execution::memory_pool::{
     FairSpillPool, MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation,
 };
+use eddyline_ledger::{MemoryKind, MemoryOwner};
+use parking_lot::Mutex;
+use std::sync::Arc;
 
 /// A fair pool that the final merge of a sort may overdraw by half.
 ///
@@ -71,10 +74,76 @@ impl MemoryPool for QueryMemoryPool {
     }
 }
 
+/// The shared pool as one query uses it. An operator that the ledger refuses spills, as it does when
+/// the pool is full.
+#[derive(Debug)]
+pub(crate) struct OwnedMemoryPool {
+    shared: Arc<dyn MemoryPool>,
+    held: Mutex<eddyline_ledger::MemoryReservation>,
+}
+
+impl OwnedMemoryPool {
+    pub(crate) fn new(shared: Arc<dyn MemoryPool>, owner: &MemoryOwner) -> Self {
+        OwnedMemoryPool { shared, held: Mutex::new(owner.reservation(MemoryKind::Query)) }
+    }
+}
+
+impl std::fmt::Display for OwnedMemoryPool {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        std::fmt::Display::fmt(&self.shared, f)
+    }
+}
+
+impl MemoryPool for OwnedMemoryPool {
+    fn name(&self) -> &str {
+        self.shared.name()
+    }
+
+    fn register(&self, consumer: &MemoryConsumer) {
+        self.shared.register(consumer);
+    }
+
+    fn unregister(&self, consumer: &MemoryConsumer) {
+        self.shared.unregister(consumer);
+    }
+
+    fn grow(&self, reservation: &MemoryReservation, additional: usize) {
+        self.shared.grow(reservation, additional);
+        let mut held = self.held.lock();
+        let bytes = held.bytes() + additional;
+        held.record(bytes);
+    }
+
+    fn shrink(&self, reservation: &MemoryReservation, shrink: usize) {
+        self.shared.shrink(reservation, shrink);
+        let mut held = self.held.lock();
+        let bytes = held.bytes() - shrink;
+        held.record(bytes);
+    }
+
+    fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> Result<()> {
+        self.shared.try_grow(reservation, additional)?;
+        let mut held = self.held.lock();
+        let bytes = held.bytes() + additional;
+        if held.try_resize(bytes) {
+            return Ok(());
+        }
+        self.shared.shrink(reservation, additional);
+        resources_err!("{} could not reserve {additional} bytes.", reservation.consumer().name())
+    }
+
+    fn reserved(&self) -> usize {
+        self.shared.reserved()
+    }
+
+    fn memory_limit(&self) -> MemoryLimit {
+        self.shared.memory_limit()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::Arc;
 
     #[test]
     fn only_the_final_merge_overdraws_a_full_pool() {

@@ -3,11 +3,13 @@
 use crate::cancel::CancelToken;
 use crate::failure::{from_datafusion, into_datafusion};
 use crate::interrupt::interruptible;
+use crate::memory_pool::OwnedMemoryPool;
 use crate::physical::{self, BatchSizes};
 use crate::pin::ReadPoint;
 use crate::profile::QueryProfile;
 use crate::provider::RelationTable;
 use crate::reader::RelationReader;
+use crate::result_queue::result_queue;
 use crate::statistics::StatisticsCache;
 use crate::time_travel::AsOfResolver;
 use arrow::array::{ArrayRef, RecordBatch};
@@ -16,7 +18,9 @@ use datafusion::common::DataFusionError;
 use datafusion::common::ParamValues;
 use datafusion::common::tree_node::Transformed;
 use datafusion::datasource::provider_as_source;
+use datafusion::execution::TaskContext;
 use datafusion::execution::memory_pool::MemoryPool;
+use datafusion::execution::runtime_env::RuntimeEnv;
 use datafusion::execution::session_state::{SessionState, SessionStateBuilder};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Expr, LogicalPlan, TableScan};
@@ -31,11 +35,12 @@ use eddyline_expr::range_keys::with_range_keys;
 use eddyline_expr::rules;
 use eddyline_expr::sequence_calls;
 use eddyline_expr::walk::{WalkPlan, WalkTree};
+use eddyline_ledger::MemoryLedger;
 use eddyline_types::{Error, Result, SqlState};
 use futures::stream::{BoxStream, StreamExt};
 use std::cell::LazyCell;
 use std::sync::Arc;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
 /// Rows of a query as they come; dropping the stream ends the query.
 pub struct QueryRows {
@@ -227,8 +232,13 @@ fn fall_back_to_serial_sort(
     retries
 }
 
-/// Batches buffered between a query and its consumer.
-const BATCHES_AHEAD: usize = 2;
+/// The tasks of a failed attempt release their memory only when they next yield.
+async fn wait_for_release(pool: &dyn MemoryPool, reserved_before: usize) {
+    let deadline = eddyline_env::clock::now() + RELEASE_TIMEOUT;
+    while pool.reserved() > reserved_before && eddyline_env::clock::now() < deadline {
+        eddyline_env::clock::sleep(RELEASE_TIMEOUT / 200).await;
+    }
+}
 
 /// Starts a query. It is planned and computed on threads of its own.
 pub async fn run(
@@ -245,7 +255,8 @@ pub async fn run(
         without_coalesce(plan).map_err(from_datafusion)?
     };
     let (planned, started) = oneshot::channel();
-    let (sender, receiver) = mpsc::channel(BATCHES_AHEAD);
+    let owner = MemoryLedger::global().reader(run.cancel.owner());
+    let (sender, receiver) = result_queue(owner.clone());
     let (cancel, profile) = (run.cancel.clone(), run.profile.cloned());
     let statistics =
         (run.optimize && run.without_rule != "join_order").then(|| states.statistics.clone());
@@ -260,6 +271,10 @@ pub async fn run(
         let sizes = BatchSizes::default();
         let pool = state.runtime_env().memory_pool.clone();
         let reserved = pool.reserved();
+        let runtime = Arc::new(RuntimeEnv {
+            memory_pool: Arc::new(OwnedMemoryPool::new(pool.clone(), &owner)),
+            ..RuntimeEnv::clone(state.runtime_env())
+        });
         let attempt = async |state: &SessionState| {
             let planning = state.query_planner().create_physical_plan(&plan, state);
             let physical = scope_async(&check, planning).await.map_err(into_datafusion)??;
@@ -267,9 +282,12 @@ pub async fn run(
             if let Some(profile) = &profile {
                 profile.keep(&physical);
             }
-            execute_stream(physical, state.task_ctx())
+            execute_stream(
+                physical,
+                Arc::new(TaskContext::from(state).with_runtime(runtime.clone())),
+            )
         };
-        let mut rows = match attempt(&state).await {
+        let rows = match attempt(&state).await {
             Ok(rows) => rows,
             Err(e) => return drop(planned.send(Err(from_datafusion(e)))),
         };
@@ -277,29 +295,30 @@ pub async fn run(
         if planned.send(Ok(())).is_err() {
             return;
         }
-        let mut next = rows.next().await;
-        while sizes.should_restart() || fall_back_to_serial_sort(&mut state, next.as_ref()) {
-            drop(rows);
-            // The tasks of the failed attempt release their memory only when they next yield.
-            let deadline = eddyline_env::clock::now() + RELEASE_TIMEOUT;
-            while state.config().batch_size() == SERIAL_BATCH_ROWS
-                && pool.reserved() > reserved
-                && eddyline_env::clock::now() < deadline
-            {
-                eddyline_env::clock::sleep(RELEASE_TIMEOUT / 200).await;
+        let execution = async {
+            let mut rows = rows;
+            let mut next = rows.next().await;
+            while sizes.should_restart() || fall_back_to_serial_sort(&mut state, next.as_ref()) {
+                drop(rows);
+                if state.config().batch_size() == SERIAL_BATCH_ROWS {
+                    wait_for_release(&*pool, reserved).await;
+                }
+                rows = attempt(&state).await.map_err(from_datafusion)?;
+                next = rows.next().await;
             }
-            rows = match attempt(&state).await {
-                Ok(rows) => rows,
-                Err(e) => return drop(sender.send(Err(from_datafusion(e))).await),
-            };
-            next = rows.next().await;
-        }
-        while let Some(batch) = next {
-            let failed = batch.is_err();
-            if sender.send(batch.map_err(from_datafusion)).await.is_err() || failed {
-                return;
+            while let Some(batch) = next {
+                let batch = batch.map_err(|error| sender.explained(from_datafusion(error)))?;
+                next = if sender.send(batch).await? { rows.next().await } else { None };
             }
-            next = rows.next().await;
+            Ok(())
+        };
+        let ended = tokio::select! {
+            biased;
+            error = owner.revoked() => Err(error),
+            ended = execution => ended,
+        };
+        if let Err(error) = ended {
+            sender.fail(error).await;
         }
     }));
     let mut task = QueryTask(Some(task));
@@ -309,7 +328,7 @@ pub async fn run(
         Err(_) => task.end().await?,
     }
     let rows = futures::stream::unfold((receiver, task), |(mut receiver, mut task)| async move {
-        let next = match receiver.recv().await {
+        let next = match receiver.next().await {
             Some(batch) => batch,
             None => Err(task.end().await.err()?),
         };

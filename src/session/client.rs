@@ -1,5 +1,6 @@
 //! Who a client is, and how it is connected.
 
+use crate::identity::LoginProof;
 use eddyline_system::ActivityTimes;
 
 /// The database that always exists, and that REST serves by default.
@@ -29,6 +30,8 @@ pub struct SessionOptions {
     pub protocol: ClientProtocol,
     /// The user, already authenticated if that is required. The default is `root`.
     pub user: String,
+    /// How the user was authenticated.
+    pub proof: LoginProof,
     /// Database; one that does not exist gets 3D000.
     pub database: String,
     /// Peer address, for `eddy_catalog.sessions`.

@@ -7,7 +7,7 @@
 use crate::frontend::Frontend;
 use crate::session_catalog::SessionCatalog;
 use eddyline_connect::access::AccessPolicy;
-use eddyline_connect::{ConnectorOwner, ExternalFunction, Redactor, SecretVault};
+use eddyline_connect::{ConnectorOwner, ExternalFunction, Redactor, SecretVault, SpendRecorder};
 use eddyline_protocol::{Catalog, ConnectorSpec, Frontiers, Relation, RelationKind};
 use eddyline_protocol::{Job, JobStatus};
 use eddyline_serving::ClusterView;
@@ -93,6 +93,7 @@ impl ConnectorAuthorizer<'_> {
         &self,
         relation: &Relation,
         spec: &ConnectorSpec,
+        record: SpendRecorder,
     ) -> Result<Arc<dyn ExternalFunction>> {
         let check =
             |of: &Relation| ConnectorOwner::new(self.catalog, &of.owner).check_endpoint(spec);
@@ -104,6 +105,7 @@ impl ConnectorAuthorizer<'_> {
         eddyline_connect::open_model(
             spec,
             &self.vault.reveal(spec, &self.catalog.secrets_of(relation.id))?,
+            record,
         )
     }
 

@@ -2,6 +2,7 @@
 
 use crate::client::{ClientProtocol, DATABASE, SessionOptions};
 use crate::frontend::Frontend;
+use crate::registry::SessionLimits;
 use crate::session::Session;
 use eddyline_env::clock;
 use eddyline_protocol::Relation;
@@ -36,6 +37,7 @@ fn internal_options(user: &str, database: &str) -> SessionOptions {
     SessionOptions {
         protocol: ClientProtocol::Http,
         user: user.into(),
+        proof: Default::default(),
         database: database.into(),
         peer: "the server itself".into(),
         settings: vec![
@@ -52,7 +54,8 @@ pub fn internal_session(frontend: &Frontend, database: &str) -> Result<Session> 
 
 /// The same with only the privileges of an object's owner.
 pub(crate) fn owner_session(frontend: &Frontend, database: &str, owner: &str) -> Result<Session> {
-    Session::admitted(frontend.clone(), internal_options(owner, database), None)
+    let limits = SessionLimits { total: frontend.limits().sessions(true), of_user: None };
+    Session::admitted(frontend.clone(), internal_options(owner, database), limits)
 }
 
 pub(crate) async fn as_root(frontend: &Frontend, sql: &str) -> Result<()> {

@@ -1,7 +1,8 @@
 //! Authentication. It is off until the first user gets a password, and then required of every user.
 
-use crate::client::ClientProtocol;
+use crate::client::{ClientProtocol, SessionOptions};
 use crate::frontend::Frontend;
+use crate::identity::LoginProof;
 use eddyline_env::{clock, spawn};
 use eddyline_login::scram::{ScramExchange, ScramVerifier};
 use eddyline_login::throttle::LoginPermit;
@@ -47,13 +48,14 @@ impl Frontend {
         !self.catalog().requires_authentication()
     }
 
-    /// Starts a SCRAM exchange; `None` if authentication is off.
-    pub fn challenge(&self, user: &str) -> Result<Option<ScramExchange>> {
+    /// Starts a SCRAM exchange, and notes what it proves; `None` if authentication is off.
+    pub fn challenge(&self, options: &mut SessionOptions) -> Result<Option<ScramExchange>> {
         let catalog = self.catalog();
+        options.proof = LoginProof::by_password(&catalog, &options.user);
         if !catalog.requires_authentication() {
             return Ok(None);
         }
-        ScramExchange::new(self.verifier(&catalog, user)).map(Some)
+        ScramExchange::new(self.verifier(&catalog, &options.user)).map(Some)
     }
 
     /// A user's verifier, or an indistinguishable mock that matches no password.
@@ -109,10 +111,11 @@ impl Frontend {
         &self,
         credentials: Option<LoginCredentials>,
         peer: IpAddr,
-    ) -> Result<String> {
+    ) -> Result<(String, LoginProof)> {
         let catalog = self.catalog();
+        let proved = |user: &str| (user.to_owned(), LoginProof::by_password(&catalog, user));
         if !catalog.requires_authentication() {
-            return Ok(ROOT.to_owned());
+            return Ok(proved(ROOT));
         }
         let (user, password) = match credentials {
             None => {
@@ -123,8 +126,8 @@ impl Frontend {
             }
             Some(LoginCredentials::Password(user, password)) => (user, password),
             Some(LoginCredentials::Token(token)) => {
-                if let Some(user) = tokens::user_of(&catalog, &token) {
-                    return Ok(user.to_owned());
+                if let Some((name, token)) = tokens::find(&catalog, &token) {
+                    return Ok((token.user.clone(), LoginProof::by_token(&catalog, name, token)));
                 }
                 let _turn = self.login_permit(peer).await;
                 self.refuse_login("", peer, ClientProtocol::Http).await;
@@ -137,7 +140,7 @@ impl Frontend {
         if known.is_some_and(|(of, tag)| {
             of == fitted && hmac::verify(&logins.key, password.as_bytes(), tag.as_ref()).is_ok()
         }) {
-            return Ok(user);
+            return Ok(proved(&user));
         }
         let _turn = self.login_permit(peer).await;
         let tag = hmac::sign(&logins.key, password.as_bytes());
@@ -150,6 +153,6 @@ impl Frontend {
             verified.clear();
         }
         verified.insert(user.clone(), (fitted, tag));
-        Ok(user)
+        Ok(proved(&user))
     }
 }

@@ -10,6 +10,7 @@ use crate::statement::{PreparedStatement, SessionStatement};
 use arrow::datatypes::DataType;
 use eddyline_env::spawn;
 use eddyline_expr::cancellation;
+use eddyline_ledger::MemoryKind;
 use eddyline_serving::{CancelReason, CancelToken};
 use eddyline_types::{Result, SqlState};
 use std::sync::Arc;
@@ -48,7 +49,7 @@ impl Session {
 
     /// The same without any effect on the session.
     pub(crate) fn parse_quietly(&self, sql: &str) -> Result<Vec<SessionStatement>> {
-        let mut room = self.account.charge();
+        let mut room = self.account.charge(MemoryKind::Parser);
         let work = || {
             eddyline_sql::parse_within(sql, |bytes| {
                 if sql.len() > LONG_TEXT { room.resize(bytes) } else { Ok(()) }
@@ -81,7 +82,7 @@ impl Session {
     ) -> Result<PreparedStatement> {
         let is_long = statement.text().len() > LONG_TEXT;
         let bind = || {
-            let mut room = self.account.charge();
+            let mut room = self.account.charge(MemoryKind::Plan);
             room.resize(if is_long { eddyline_sql::weight(statement.parsed()) } else { 0 })?;
             let (prepared, bytes) = budget::measured(|| {
                 self.interruptible(|| BindEnvironment::of(self).prepare(statement, hints))
@@ -132,10 +133,11 @@ impl Session {
             prepared = synchronized.and_then(|()| self.bind(statement, hints));
         }
         while let Some(files) = self.files.take_missed() {
-            prepared = cancel
-                .race(self.sample_files(files))
-                .await
-                .and_then(|()| self.bind(statement, hints));
+            let sampled = async {
+                self.check_role()?;
+                self.sample_files(files).await
+            };
+            prepared = cancel.race(sampled).await.and_then(|()| self.bind(statement, hints));
         }
         self.files.fresh = None;
         if let Some(first) = prepared.as_ref().ok().filter(|first| !first.unsampled.is_empty()) {

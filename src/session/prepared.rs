@@ -147,6 +147,7 @@ impl<'a> BindEnvironment<'a> {
             successor: Mutex::default(),
             shape: OnceLock::new(),
             held: None,
+            is_shared: false,
             uses_session: self.uses_session.load(Ordering::Relaxed)
                 || self.search_path.contains(&self.session.temporary),
             has_time: self.has_time.load(Ordering::Relaxed),
@@ -237,6 +238,9 @@ impl<'a> BindEnvironment<'a> {
             }
             BoundStatement::Declare { query, .. } => (query.parameters.clone(), None),
             BoundStatement::Ddl(ddl) => (ddl.parameters.clone(), None),
+            BoundStatement::InsertRows { parameters, .. } => {
+                (parameters.iter().map(|(given, _)| given.clone()).collect(), None)
+            }
             BoundStatement::Compound(steps) => {
                 (steps.parameters.clone(), steps.result.as_ref().map(|query| query.output.clone()))
             }
@@ -271,7 +275,10 @@ impl<'a> BindEnvironment<'a> {
             }
             BoundStatement::Execute { name, .. } => {
                 let named = self.session.prepared_as(name)?;
-                (Vec::new(), self.bound(named.statement.parsed(), &named.hints)?.2)
+                (
+                    Vec::new(),
+                    self.bound(self.session.parse_named(&named)?.parsed(), &named.hints)?.2,
+                )
             }
             BoundStatement::Fetch { only_moves: true, .. } => (Vec::new(), None),
             BoundStatement::Fetch { name, .. } => (Vec::new(), self.session.cursor_schema(name)),
@@ -283,7 +290,6 @@ impl<'a> BindEnvironment<'a> {
             | BoundStatement::SetSecret { .. }
             | BoundStatement::DropDatabase { .. }
             | BoundStatement::CopyIn(_)
-            | BoundStatement::InsertRows { .. }
             | BoundStatement::CopyOut { .. }
             | BoundStatement::SetVariable { .. }
             | BoundStatement::ResetVariable { .. }
@@ -329,6 +335,14 @@ struct SessionSystemTables<'a> {
     has_time: &'a AtomicBool,
 }
 
+impl SessionSystemTables<'_> {
+    /// Notes that the plan holds something that sees this session's catalog.
+    fn of_session<T>(&self, found: Option<T>) -> Option<T> {
+        self.uses_session.fetch_or(found.is_some(), Ordering::Relaxed);
+        found
+    }
+}
+
 impl SystemTables for SessionSystemTables<'_> {
     fn is_large(&self, relation: ObjectId) -> bool {
         self.session.is_large(relation)
@@ -346,31 +360,34 @@ impl SystemTables for SessionSystemTables<'_> {
     }
 
     fn check_endpoint(&self, spec: &eddyline_protocol::ConnectorSpec) -> Result<()> {
-        eddyline_connect::open_model(spec, &self.session.with_secrets(spec)?).map(drop)
+        self.session.open_model(spec).map(drop)
     }
 
     fn routine_runner(&self) -> Option<eddyline_sql::statement::RoutineRunner> {
         self.uses_session.store(true, Ordering::Relaxed);
         let control = self.session.control.clone();
+        let caller = eddyline_udf::Caller::statement(&self.session.catalog(), self.session.user());
         Some(Arc::new(move |routine, arguments, rows| {
-            control.call_routine(routine, arguments, rows)
+            control.call_routine(routine, &caller, arguments, rows)
         }))
     }
 
     fn table(&self, schema: &str, name: &str) -> Option<Arc<dyn TableSource>> {
         if (schema, name) == ("pg_catalog", "pg_settings") {
+            self.uses_session.store(true, Ordering::Relaxed);
             let all = self.session.variables.show_all().into_iter();
             return SystemSchemas::settings(
                 all.map(|(name, value, about)| (name.to_owned(), value, about.to_owned()))
                     .collect(),
             );
         }
-        self.schemas.table(schema, name)
+        self.of_session(self.schemas.table(schema, name))
     }
 
     fn sequence(&self, sequence: ObjectId) -> Option<Arc<dyn TableSource>> {
         let (view, sequence_cache) =
             (self.session.view.clone(), self.session.frontend.sequence_cache().clone());
+        self.uses_session.store(true, Ordering::Relaxed);
         Some(SystemSchemas::sequence(move || {
             sequence_cache.position(&eddyline_serving::ClusterView::catalog(&*view), sequence)
         }))
@@ -381,8 +398,8 @@ impl SystemTables for SessionSystemTables<'_> {
     }
 
     fn source(&self, source: &Relation) -> Result<Arc<dyn TableSource>> {
+        self.uses_session.store(true, Ordering::Relaxed);
         if let Some(spec) = source.spec().filter(|spec| spec.has_snapshots()) {
-            self.uses_session.store(true, Ordering::Relaxed);
             self.has_time.fetch_or(spec.options.contains_key("as_of"), Ordering::Relaxed);
             return Ok(self.session.iceberg_table(
                 self.session
@@ -432,12 +449,11 @@ impl SystemTables for SessionSystemTables<'_> {
                 .collect()
         });
         let own = of_session.iter().find(|f| f.name() == name);
-        self.uses_session.fetch_or(own.is_some(), Ordering::Relaxed);
-        own.cloned().or_else(|| self.schemas.scalar_function(name))
+        self.of_session(own.cloned().or_else(|| self.schemas.scalar_function(name)))
     }
 
     fn table_function(&self, name: &str) -> Option<Arc<TableFunction>> {
-        self.schemas.table_function(name)
+        self.of_session(self.schemas.table_function(name))
     }
 }
 
@@ -464,6 +480,18 @@ impl PreparedStatement {
             && !self.has_time
             && *session.variables.all() == self.settings
             && !matches!(&*self.plan, BoundStatement::Ddl(ddl) if ddl.steps.iter().any(is_bound_at_execution))
+    }
+
+    /// Whether its result has the types of these columns.
+    pub(crate) fn has_result(&self, other: Option<&SchemaRef>) -> bool {
+        let format = |field: &arrow::datatypes::FieldRef| {
+            (field.data_type().clone(), WireColumn::binary_oids(field))
+        };
+        match (&self.result, other) {
+            (Some(a), Some(b)) => a.fields().iter().map(format).eq(b.fields().iter().map(format)),
+            (None, None) => true,
+            _ => false,
+        }
     }
 
     /// Whether it may run in a transaction that has failed.
@@ -494,18 +522,11 @@ impl PreparedStatement {
             return Ok(successor.plan.clone());
         }
         let again = session.bind(&self.statement, &self.hints)?;
-        let format = |field: &arrow::datatypes::FieldRef| {
-            (field.data_type().clone(), WireColumn::binary_oids(field))
-        };
-        let same_result = match (&self.result, &again.result) {
-            (Some(a), Some(b)) => a.fields().iter().map(format).eq(b.fields().iter().map(format)),
-            (None, None) => true,
-            _ => false,
-        };
+        let same_result = again.has_result(self.result.as_ref());
         if again.parameters != self.parameters || !same_result && columns == ResultColumns::Fixed {
             return Err(changed_type());
         }
-        if !same_result {
+        if !same_result || self.is_shared {
             return Ok(again.plan);
         }
         Ok(self.successor.lock().insert(Box::new(again)).plan.clone())

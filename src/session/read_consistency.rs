@@ -100,10 +100,15 @@ impl Session {
 
     /// Precedes a statement.
     pub(crate) async fn synchronize(&mut self, access: Access, cancel: &CancelToken) -> Result<()> {
-        let coordinator = self.frontend.coordinator();
         if access == Access::Nothing {
             return Ok(());
         }
+        self.catch_up(access, cancel).await?;
+        self.check_role()
+    }
+
+    async fn catch_up(&mut self, access: Access, cancel: &CancelToken) -> Result<()> {
+        let coordinator = self.frontend.coordinator();
         if coordinator.is_current() {
             return self.confirm_login();
         }

@@ -5,6 +5,8 @@ use crate::deadline::StatementDeadline;
 use crate::transaction::{SessionTransaction, TransactionStatus};
 use eddyline_env::clock::{self, StatementTime};
 use eddyline_env::random;
+use eddyline_ledger::{MemoryLedger, MemoryOwner, OwnerName};
+use eddyline_protocol::Catalog;
 use eddyline_protocol::catalog::Notification;
 use eddyline_serving::{CancelReason, CancelToken};
 use eddyline_system::ActivityTimes;
@@ -30,6 +32,8 @@ struct SessionRegistryState {
     last_id: i32,
     last_lock_owner: Option<i32>,
     by_id: BTreeMap<i32, Arc<SessionEntry>>,
+    /// Those that only deliver a feed over HTTP. They count against no limit.
+    feeds: BTreeSet<i32>,
     closed: bool,
 }
 
@@ -42,6 +46,13 @@ impl SessionRegistryState {
     }
 }
 
+/// How many sessions may be open, a new one included.
+#[derive(Clone, Copy)]
+pub(crate) struct SessionLimits {
+    pub total: usize,
+    pub of_user: Option<u32>,
+}
+
 /// The part of a session that other sessions can access.
 pub struct SessionEntry {
     key: CancelKey,
@@ -52,6 +63,7 @@ pub struct SessionEntry {
     /// Outside `activity`, because a `StreamingGuard` may be dropped while that is locked.
     state_change_micros: AtomicU64,
     inbox: Arc<SessionInbox>,
+    memory: MemoryOwner,
 }
 
 /// A session's incoming notifications and termination request.
@@ -153,8 +165,8 @@ impl SessionActivity {
         self.running || self.streaming.strong_count() > 0 || is_in_implicit_transaction
     }
 
-    fn activate(&mut self) -> CancelToken {
-        self.replace_cancel(CancelToken::default());
+    fn activate(&mut self, owner: &MemoryOwner) -> CancelToken {
+        self.replace_cancel(CancelToken::of(owner.clone()));
         self.running = true;
         self.cancel.clone()
     }
@@ -187,26 +199,27 @@ impl SessionRegistry {
     }
 
     /// Registers a session, subject to the server's and the user's connection limits.
-    pub fn open(
+    pub(crate) fn open(
         &self,
         options: SessionOptions,
-        limit: usize,
-        of_user: Option<u32>,
+        limits: SessionLimits,
     ) -> Result<Arc<SessionEntry>> {
         let mut sessions = self.0.lock();
         if sessions.closed {
             return Err(CancelReason::Shutdown.error());
         }
-        if sessions.by_id.len() >= limit {
+        if sessions.by_id.len() - sessions.feeds.len() >= limits.total {
             return Err(Error::new(
                 ErrorKind::Unavailable,
                 SqlState::TOO_MANY_CONNECTIONS,
                 "sorry, too many clients already",
             ));
         }
-        let has =
-            || sessions.by_id.values().filter(|entry| entry.options.user == options.user).count();
-        if of_user.is_some_and(|limit| has() >= limit as usize) {
+        let counts = |(id, entry): &(&i32, &Arc<SessionEntry>)| {
+            entry.options.user == options.user && !sessions.feeds.contains(id)
+        };
+        let has = || sessions.by_id.iter().filter(counts).count();
+        if limits.of_user.is_some_and(|limit| has() >= limit as usize) {
             let message = format!("too many connections for role \"{}\"", options.user);
             return Err(Error::new(
                 ErrorKind::Unavailable,
@@ -235,6 +248,8 @@ impl SessionRegistry {
         let entry = Arc::new(SessionEntry {
             key,
             lock_owner: sessions.next_lock_owner().into(),
+            memory: MemoryLedger::global()
+                .owner(OwnerName { session: Some(id), ..OwnerName::of_role(&options.user) }),
             options,
             started_ms: clock::unix_millis(),
             activity: Mutex::new(activity),
@@ -246,10 +261,15 @@ impl SessionRegistry {
         Ok(entry)
     }
 
+    pub(crate) fn mark_as_feed(&self, id: i32) {
+        self.0.lock().feeds.insert(id);
+    }
+
     /// Unregisters a session.
     pub fn close(&self, id: i32) {
         let mut sessions = self.0.lock();
         sessions.by_id.remove(&id);
+        sessions.feeds.remove(&id);
         metrics::gauge!("eddyline_sessions").set(sessions.by_id.len() as f64);
     }
 
@@ -287,6 +307,11 @@ impl SessionRegistry {
 }
 
 impl SessionEntry {
+    /// See `LoginProof::check_role`.
+    pub(crate) fn check_role(&self, catalog: &Catalog) -> Result<()> {
+        self.options().proof.check_role(catalog, &self.options().user)
+    }
+
     pub(crate) fn lock_owner(&self) -> i32 {
         self.lock_owner.load(Ordering::Relaxed)
     }
@@ -298,6 +323,10 @@ impl SessionEntry {
     /// How the session was opened.
     pub fn options(&self) -> &SessionOptions {
         &self.options
+    }
+
+    pub(crate) fn memory(&self) -> &MemoryOwner {
+        &self.memory
     }
 
     pub fn inbox(&self) -> &Arc<SessionInbox> {
@@ -352,12 +381,12 @@ impl SessionEntry {
         activity
             .statement
             .push_str(&statement[..statement.floor_char_boundary(2 * MAX_STATEMENT_BYTES)]);
-        activity.activate()
+        activity.activate(&self.memory)
     }
 
     /// Starts a later phase of the last statement: its implicit commit, or the input of COPY.
     pub(crate) fn continue_statement(&self) -> CancelToken {
-        self.activity.lock().activate()
+        self.activity.lock().activate(&self.memory)
     }
 
     /// Whether a statement is between `start` and `finish`.

@@ -17,7 +17,7 @@ use std::sync::{Arc, OnceLock};
 pub struct SessionStatement {
     parsed: Arc<ParsedStatement>,
     /// Memory of all statements of the text.
-    _held: Option<Arc<MemoryCharge>>,
+    held: Option<Arc<MemoryCharge>>,
 }
 
 impl SessionStatement {
@@ -41,11 +41,11 @@ impl SessionStatement {
     }
 
     pub fn of(parsed: ParsedStatement) -> Self {
-        SessionStatement { parsed: Arc::new(parsed), _held: None }
+        SessionStatement { parsed: Arc::new(parsed), held: None }
     }
 
     pub(crate) fn held(parsed: ParsedStatement, charge: &Arc<MemoryCharge>) -> Self {
-        SessionStatement { _held: Some(charge.clone()), ..SessionStatement::of(parsed) }
+        SessionStatement { held: Some(charge.clone()), ..SessionStatement::of(parsed) }
     }
 }
 
@@ -74,12 +74,22 @@ pub struct PreparedStatement {
     pub(crate) uses_session: bool,
     /// Its plan holds a time that may have come from `now()`.
     pub(crate) has_time: bool,
+    /// Other sessions use it too, so it keeps no successor.
+    pub(crate) is_shared: bool,
 }
 
 impl PreparedStatement {
-    /// As PREPARE would keep it.
-    pub(crate) fn named(&self) -> NamedStatement {
-        NamedStatement { statement: self.statement.clone(), hints: self.hints.clone() }
+    /// Whether another session of the same role and settings may run it.
+    pub(crate) fn is_sharable(&self) -> bool {
+        use BoundStatement::{Dml, InsertRows, Query};
+        let is_query = matches!(&*self.plan, Query(_) | Dml(_) | InsertRows { .. });
+        is_query && !self.uses_session && !self.has_time
+    }
+
+    /// Ends the charges for its syntax tree and its plan, and returns their bytes.
+    pub(crate) fn release_memory(&mut self) -> usize {
+        let parsed = self.statement.held.take().map_or(0, |held| held.bytes());
+        parsed + self.held.take().map_or(0, |held| held.bytes())
     }
 
     pub(crate) fn held(self, charge: MemoryCharge) -> Self {
@@ -130,11 +140,21 @@ impl PreparedStatement {
     }
 }
 
-/// A statement that PREPARE has named.
+/// What a statement with a name is made from.
 #[derive(Clone, Debug)]
 pub struct NamedStatement {
-    pub(crate) statement: SessionStatement,
-    pub(crate) hints: Vec<Option<DataType>>,
+    pub(crate) text: Arc<str>,
+    pub(crate) hints: Arc<[Option<DataType>]>,
+}
+
+impl NamedStatement {
+    pub(crate) fn of(prepared: &PreparedStatement) -> Self {
+        NamedStatement { text: prepared.statement.text().into(), hints: prepared.hints[..].into() }
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.text.len() + size_of_val(&*self.hints)
+    }
 }
 
 /// Whether a statement may run in a block that has failed.

@@ -4,8 +4,10 @@
 //! Invariant: rows are in (key ascending, epoch descending) order; within a file all versions of a
 //! key are in one block.
 
+use arrow::array::AsArray;
 use arrow::array::{Array, ArrayRef, BinaryArray, BooleanArray, RecordBatch, RecordBatchOptions};
 use arrow::buffer::{BooleanBuffer, ScalarBuffer};
+use arrow::datatypes::DataType;
 use arrow::datatypes::{Field, Schema, SchemaRef};
 pub(crate) use eddyline_types::chunk::column_bytes as data_bytes;
 use eddyline_types::{Epoch, Error, Result};
@@ -80,6 +82,18 @@ impl SortedBlock {
                 .filter(|t| t.count_set_bits() > 0),
             rows: self.rows.slice(start, len),
         }
+    }
+
+    /// The average bytes of a row's values whose length varies.
+    pub(crate) fn variable_row_bytes(&self) -> usize {
+        let span = |offsets: &[i32]| (offsets[offsets.len() - 1] - offsets[0]) as usize;
+        let bytes = self.rows.columns().iter().map(|column| match column.data_type() {
+            DataType::Utf8 => span(column.as_string::<i32>().value_offsets()),
+            DataType::Binary => span(column.as_binary::<i32>().value_offsets()),
+            of if of.is_primitive() => 0,
+            _ => data_bytes(column),
+        });
+        bytes.sum::<usize>() / self.len().max(1)
     }
 
     /// Bytes of memory that the block holds, near enough for budgets.

@@ -64,6 +64,7 @@ pub(crate) fn merge(
         reverse: false,
         keys: true,
         batch_rows: usize::MAX,
+        batch_bytes: usize::MAX,
         slice_rows: usize::MAX,
         epoch: oldest.epoch_range().0,
         history: keeps_history.then_some(Epoch::ZERO),

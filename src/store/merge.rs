@@ -28,6 +28,8 @@ pub(crate) struct MergeOptions {
     pub keys: bool,
     /// Approximate number of rows per output block.
     pub batch_rows: usize,
+    /// The same in bytes of values whose length varies.
+    pub batch_bytes: usize,
     /// Longest stretch that is passed on as one slice, uncopied.
     pub slice_rows: usize,
     /// All output rows get this epoch.
@@ -63,6 +65,8 @@ struct MergeCursor {
     prefix: u128,
     /// The competing row's epoch.
     epoch: Epoch,
+    /// [`SortedBlock::variable_row_bytes`] of the block.
+    row_bytes: usize,
 }
 
 /// Consecutive rows of one block in the output.
@@ -94,12 +98,15 @@ pub(crate) struct BlockMerger {
     held: Vec<Arc<SortedBlock>>,
     stretches: Vec<RowSpan>,
     pending: usize,
+    pending_bytes: usize,
     held_rows: usize,
     last: LastKey,
     /// How often the same input won in a row.
     streak: (usize, u32),
 }
 
+/// [`MergeOptions::batch_bytes`] of scans and compactions.
+pub(crate) const BATCH_BYTES: usize = 2 << 20;
 /// Wins in a row before a longer stretch is looked for: the search costs a few comparisons.
 const STREAK: u32 = 3;
 /// Blocks held at most by pending output, beside the current one of each input.
@@ -129,6 +136,7 @@ impl BlockMerger {
             group: 0,
             prefix: 0,
             epoch: Epoch::ZERO,
+            row_bytes: 0,
         };
         BlockMerger {
             options,
@@ -139,6 +147,7 @@ impl BlockMerger {
             held: vec![],
             stretches: vec![],
             pending: 0,
+            pending_bytes: 0,
             held_rows: 0,
             last: LastKey::default(),
             streak: (usize::MAX, 0),
@@ -156,6 +165,7 @@ impl BlockMerger {
             let rows = block.range(&self.options.range.0, &self.options.range.1);
             let slot = &mut self.inputs[input];
             (slot.start, slot.end, slot.slot) = (rows.start, rows.end, None);
+            slot.row_bytes = block.variable_row_bytes();
             slot.block = Some(block);
             self.settle(input);
         }
@@ -166,6 +176,7 @@ impl BlockMerger {
     pub(crate) fn step(&mut self) -> Result<MergeStep> {
         loop {
             let is_full = self.pending >= self.options.batch_rows
+                || self.pending_bytes >= self.options.batch_bytes
                 || self.held.len() >= HELD_BLOCKS + self.inputs.len()
                 || self.held_rows >= HELD_ROWS && self.held.len() > 2 * self.inputs.len();
             if is_full && self.options.history.is_none() {
@@ -309,7 +320,8 @@ impl BlockMerger {
         if !plain {
             return 1;
         }
-        let left = (slot.end - slot.start).min(self.options.slice_rows);
+        let fitting = (self.options.batch_bytes / slot.row_bytes.max(1)).max(1);
+        let left = (slot.end - slot.start).min(self.options.slice_rows).min(fitting);
         let Some(rival) = self.rival(winner) else { return left };
         let rival = &self.inputs[rival];
         let Some(rival_key) = rival.block.as_deref().map(|b| b.key(rival.row)) else { return left };
@@ -372,6 +384,7 @@ impl BlockMerger {
         let is_past = self.options.history.is_some_and(|horizon| slot.epoch > horizon);
         if rows > 1 || self.options.keep_tombstones || is_past || !block.is_tombstone(slot.row) {
             self.pending += rows;
+            self.pending_bytes += rows * slot.row_bytes;
             match self.stretches.last_mut() {
                 Some(last)
                     if !self.options.reverse
@@ -415,6 +428,7 @@ impl BlockMerger {
         self.held_rows = 0;
         self.stretches.clear();
         self.pending = 0;
+        self.pending_bytes = 0;
         for input in &mut self.inputs {
             input.slot = None;
         }

@@ -201,6 +201,7 @@ impl RangeScan {
             reverse: options.reverse,
             keys: options.with_keys,
             batch_rows: BATCH_ROWS.min(left),
+            batch_bytes: crate::merge::BATCH_BYTES,
             slice_rows: slice_rows.min(left),
             epoch,
             history: None,

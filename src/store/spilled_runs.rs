@@ -79,6 +79,7 @@ pub(crate) fn merge(sources: Vec<BlockSource>, epoch: Epoch, keep_tombstones: bo
         reverse: false,
         keys: true,
         batch_rows: MERGE_ROWS,
+        batch_bytes: crate::merge::BATCH_BYTES,
         slice_rows: 1 << 16,
         epoch,
         history: None,

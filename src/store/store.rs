@@ -523,6 +523,11 @@ impl Store {
         self.inner.context.cache.usage_bytes()
     }
 
+    /// Sets the capacity of that cache, and evicts what exceeds it.
+    pub fn resize_block_cache(&self, bytes: usize) {
+        self.inner.context.cache.resize(bytes);
+    }
+
     /// The object store.
     pub fn objects(&self) -> &ObjectStorage {
         &self.inner.objects

@@ -1,8 +1,8 @@
 //! `eddy_catalog`: what runs, how far it is, which files it has, what failed.
 
 use super::eddy_rows::{
-    BarriersRow, FragmentsRow, FreshnessRow, JobsRow, NodesRow, OperatorsRow, SessionsRow,
-    SettingsRow, ShardsRow, SinksRow, SourcesRow, StateTablesRow,
+    BarriersRow, FragmentsRow, FreshnessRow, JobsRow, MemoryRow, NodesRow, OperatorsRow,
+    SessionsRow, SettingsRow, ShardsRow, SinksRow, SourcesRow, StateTablesRow,
 };
 use super::row::TimestampValue;
 use super::state::ShardRow;
@@ -10,6 +10,7 @@ use super::table::{LazyTable, LiveTable};
 use super::{SystemTableContext, storage};
 use datafusion::catalog::TableProvider;
 use eddyline_env::clock;
+use eddyline_ledger::{LedgerEntry, MemoryLedger, OwnerName};
 use eddyline_protocol::plan::{EdgeFrom, FragmentHead, Parallelism};
 use eddyline_protocol::{
     Catalog, FragmentGraph, Job, JobStatus, Relation, RelationKind, StoreVersion,
@@ -51,6 +52,7 @@ pub(crate) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn Tabl
         "backups" => LazyTable::of_fetched_rows(move || storage::backups(ctx.system.clone())),
         "nodes" => nodes(ctx),
         "sessions" => sessions(ctx),
+        "memory" => memory(ctx),
         "settings" => settings(ctx),
         "audit" => super::audit::audit(ctx),
         "tokens" => super::privileges::tokens(ctx),
@@ -479,6 +481,19 @@ fn sessions(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
                 statement: s.statement,
                 active,
             });
+        }
+    })
+}
+
+fn memory(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
+    LazyTable::of_rows(move |rows| {
+        let catalog = ctx.view.catalog();
+        for LedgerEntry { kind, owner, bytes } in MemoryLedger::global().entries() {
+            let OwnerName { role, object, session } = owner;
+            if role.as_ref().is_none_or(|role| ctx.may_see_role(&catalog, role)) {
+                let (kind, bytes) = (kind.name().into(), bytes as u64);
+                rows.push(MemoryRow { kind, role, object, session, bytes });
+            }
         }
     })
 }

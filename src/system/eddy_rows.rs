@@ -538,6 +538,20 @@ system_tables! {
         active: bool,
     }
 
+    /// The memory ledger of this node. Ordinary users see only their own roles and the server.
+    memory: MemoryRow {
+        /// What it is [used for](../storage.md#memory).
+        kind: String,
+        /// The session's user, or the object's owner or caller. NULL for the server itself.
+        role: Option<String>,
+        /// Name of the relation or function.
+        object: Option<String>,
+        /// Session ID, as in `pg_backend_pid()`.
+        session: Option<i32>,
+        /// Reserved memory.
+        bytes: u64,
+    }
+
     /// The effective configuration of this node.
     settings: SettingsRow {
         /// Setting name.

@@ -196,6 +196,17 @@ pub fn slice_bytes(batch: &RecordBatch) -> usize {
     batch.columns().iter().map(|column| column_bytes(column)).sum()
 }
 
+/// Consecutive slices of at most `rows` rows, and about `bytes` at the batch's average width.
+pub fn slices(
+    batch: &RecordBatch,
+    rows: usize,
+    bytes: usize,
+) -> impl Iterator<Item = RecordBatch> + use<> {
+    let (batch, all) = (batch.clone(), batch.num_rows());
+    let step = (bytes / slice_bytes(&batch).div_ceil(all.max(1)).max(1)).clamp(1, rows);
+    (0..all).step_by(step).map(move |start| batch.slice(start, step.min(all - start)))
+}
+
 /// The same for one column, with offsets and validity.
 pub fn column_bytes(column: &dyn Array) -> usize {
     if let Some(texts) = column.as_string_view_opt() {

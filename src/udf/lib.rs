@@ -11,6 +11,7 @@ mod python;
 mod runtime;
 mod wire;
 
+pub use pool::Caller;
 pub use python::set_interpreter as set_python_interpreter;
 pub use runtime::{CallProgress, FailurePolicy};
 
@@ -30,9 +31,9 @@ const MAX_RESULT_BYTES: usize = 1 << 30;
 
 /// Loads a function, which reports its syntax errors. A server must have it with the declared
 /// types.
-pub fn check(routine: &Arc<Routine>) -> BoxFuture<'_, Result<()>> {
-    Box::pin(async {
-        RuntimeLease::fresh(routine, &Arc::default()).await.map(RuntimeLease::release)
+pub fn check(routine: &Arc<Routine>, caller: Caller) -> BoxFuture<'_, Result<()>> {
+    Box::pin(async move {
+        RuntimeLease::fresh(routine, &caller, &Arc::default()).await.map(RuntimeLease::release)
     })
 }
 
@@ -40,6 +41,7 @@ pub fn check(routine: &Arc<Routine>) -> BoxFuture<'_, Result<()>> {
 /// first row that does.
 pub fn call(
     routine: Arc<Routine>,
+    caller: Caller,
     arguments: Vec<ArrayRef>,
     rows: usize,
     policy: FailurePolicy,
@@ -52,14 +54,16 @@ pub fn call(
             .filter(|column| is_strict && column.null_count() > 0)
             .map(|column| is_not_null(column));
         let Some(first) = masks.next() else {
-            return CallIsolation::new(routine, policy, progress).run(&arguments, rows).await;
+            return CallIsolation::new(routine, caller, policy, progress)
+                .run(&arguments, rows)
+                .await;
         };
         let mask: BooleanArray = masks.try_fold(first?, |all, one| and(&all, &one?))?;
         let present = arguments
             .iter()
             .map(|column| arrow::compute::filter(column, &mask))
             .collect::<Result<Vec<_>, _>>()?;
-        CallIsolation::new(routine, policy, progress)
+        CallIsolation::new(routine, caller, policy, progress)
             .run(&present, mask.true_count())
             .await?
             .scattered(&mask)
@@ -69,6 +73,7 @@ pub fn call(
 /// Splits batches until each failure belongs to one row.
 struct CallIsolation {
     routine: Arc<Routine>,
+    caller: Caller,
     policy: FailurePolicy,
     progress: Arc<CallProgress>,
     /// The results so far, in the order of the rows.
@@ -78,8 +83,21 @@ struct CallIsolation {
 }
 
 impl CallIsolation {
-    fn new(routine: Arc<Routine>, policy: FailurePolicy, progress: Arc<CallProgress>) -> Self {
-        CallIsolation { routine, policy, progress, parts: Vec::new(), errors: Vec::new(), bytes: 0 }
+    fn new(
+        routine: Arc<Routine>,
+        caller: Caller,
+        policy: FailurePolicy,
+        progress: Arc<CallProgress>,
+    ) -> Self {
+        CallIsolation {
+            routine,
+            caller,
+            policy,
+            progress,
+            parts: Vec::new(),
+            errors: Vec::new(),
+            bytes: 0,
+        }
     }
 
     fn fail(&mut self, rows: Range<usize>, error: &Error) {
@@ -105,7 +123,7 @@ impl CallIsolation {
                 progress: &self.progress,
             };
             let is_last_attempt = range.len() == 1 || self.policy == FailurePolicy::Abort;
-            match pool::call(&self.routine, batch).await? {
+            match pool::call(&self.routine, &self.caller, batch).await? {
                 BatchOutcome::Rows { results, is_stopped } => {
                     open.push(start + results.values.len()..end);
                     self.progress.note_stop_if(is_stopped);

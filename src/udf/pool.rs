@@ -1,12 +1,16 @@
-//! Loaded functions, shared by the views and statements of this process.
+//! Loaded functions. Roles do not share them, because a function can keep what it has seen. A
+//! role's jobs and its statements do, but neither waits for the other.
 
 use crate::flight::FlightClient;
 use crate::javascript::JavaScriptThread;
 use crate::python::PythonWorker;
 use crate::runtime::{Batch, BatchOutcome, CallProgress, FunctionRuntime};
 use eddyline_env::{clock, spawn};
+use eddyline_ledger::{EvictableCache, MemoryKind, MemoryLedger, OwnerName};
+use eddyline_protocol::Catalog;
 use eddyline_protocol::function::{FunctionLanguage, Routine};
-use eddyline_types::{Error, Result};
+use eddyline_protocol::role::ROOT;
+use eddyline_types::{Error, Result, SqlState};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock, Weak};
@@ -15,54 +19,109 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// An unused runtime ends after this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
-/// Concurrent calls of one function, if there are fewer cores.
+/// Concurrent calls of one function by one kind of caller, if there are fewer cores.
 const MIN_CONCURRENCY: usize = 4;
 const WATCH_INTERVAL: Duration = Duration::from_millis(200);
 
-struct RoutinePool {
+/// The role that calls a function, and whether it does so in a job.
+#[derive(Clone, Debug)]
+pub struct Caller {
+    /// Its name, and its OID unless the name is no role.
+    role: (String, Option<u32>),
+    is_job: bool,
+}
+
+impl Caller {
+    pub fn statement(catalog: &Catalog, role: &str) -> Self {
+        let oid = catalog.roles.get(role).filter(|_| role != ROOT).map(|role| role.oid);
+        Caller { role: (role.to_owned(), oid), is_job: false }
+    }
+
+    pub fn job(catalog: &Catalog, owner: &str) -> Self {
+        Caller { is_job: true, ..Caller::statement(catalog, owner) }
+    }
+}
+
+struct CallQueue {
     permits: Arc<Semaphore>,
     /// The calls that have had a permit, and may still have it.
     holders: Mutex<Vec<Weak<CallProgress>>>,
+}
+
+struct RoutinePool {
+    /// Of statements, and of jobs.
+    queues: [CallQueue; 2],
     /// With the time of their last use, oldest first.
     idle: Mutex<Vec<(Box<dyn FunctionRuntime>, clock::Instant)>>,
 }
 
-static POOLS: LazyLock<Mutex<HashMap<Arc<Routine>, Arc<RoutinePool>>>> =
-    LazyLock::new(Mutex::default);
+type PoolKey = (Arc<Routine>, (String, Option<u32>));
 
-fn pool_of(routine: &Arc<Routine>) -> Arc<RoutinePool> {
-    let new = || {
-        spawn::task("idle functions", expire(routine.clone()));
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        Arc::new(RoutinePool {
-            permits: Arc::new(Semaphore::new(cores.max(MIN_CONCURRENCY))),
-            holders: Mutex::default(),
-            idle: Mutex::default(),
-        })
-    };
-    let mut pools = POOLS.lock();
-    if !pools.contains_key(routine) {
-        // Otherwise each edit of a function would hold its workers until they expire.
-        let is_earlier = |other: &Routine| {
-            other.function.name == routine.function.name && other.definition != routine.definition
+#[derive(Default)]
+struct RoutinePools(Mutex<HashMap<PoolKey, Arc<RoutinePool>>>);
+
+static POOLS: LazyLock<Arc<RoutinePools>> = LazyLock::new(|| {
+    let pools = Arc::new(RoutinePools::default());
+    MemoryLedger::global().add_cache(Arc::downgrade(&pools) as _);
+    pools
+});
+
+impl EvictableCache for RoutinePools {
+    fn evict(&self, bytes: usize) -> usize {
+        let pools = Vec::from_iter(self.0.lock().values().cloned());
+        let last_use = |pool: &RoutinePool| {
+            let idle = pool.idle.lock();
+            idle.first().filter(|(runtime, _)| runtime.reserved_bytes() > 0).map(|(_, used)| *used)
         };
-        pools
-            .iter()
-            .filter(|(other, _)| is_earlier(other))
-            .for_each(|(_, pool)| pool.idle.lock().clear());
+        let mut released = 0;
+        while released < bytes {
+            let used = pools.iter().filter_map(|pool| Some((last_use(pool)?, pool)));
+            let Some((_, oldest)) = used.min_by_key(|(used, _)| *used) else { break };
+            let mut idle = oldest.idle.lock();
+            let count = idle.len().min(1);
+            for (mut runtime, _) in idle.drain(..count) {
+                released += runtime.reserved_bytes();
+                runtime.release_memory();
+            }
+        }
+        released
     }
-    pools.entry(routine.clone()).or_insert_with(new).clone()
+}
+
+fn pool_of(routine: &Arc<Routine>, caller: &Caller) -> Arc<RoutinePool> {
+    let key = (routine.clone(), caller.role.clone());
+    let mut pools = POOLS.0.lock();
+    if let Some(pool) = pools.get(&key) {
+        return pool.clone();
+    }
+    // Otherwise each edit of a function would hold its workers until they expire.
+    let is_earlier = |(other, role): &PoolKey| {
+        other.function.name == routine.function.name
+            && other.definition != routine.definition
+            && *role == caller.role
+    };
+    let earlier = pools.iter().filter(|(other, _)| is_earlier(other));
+    earlier.for_each(|(_, pool)| pool.idle.lock().clear());
+    spawn::task("idle functions", expire(key.clone()));
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let queue = |()| CallQueue {
+        permits: Arc::new(Semaphore::new(cores.max(MIN_CONCURRENCY))),
+        holders: Mutex::default(),
+    };
+    let pool = Arc::new(RoutinePool { queues: [(); 2].map(queue), idle: Mutex::default() });
+    pools.insert(key, pool.clone());
+    pool
 }
 
 /// Ends the idle runtimes of a pool, and then the pool.
-async fn expire(routine: Arc<Routine>) {
+async fn expire(key: PoolKey) {
     loop {
         clock::sleep(IDLE_TIMEOUT / 5).await;
-        let mut pools = POOLS.lock();
-        let Some(pool) = pools.get(&routine) else { return };
+        let mut pools = POOLS.0.lock();
+        let Some(pool) = pools.get(&key) else { return };
         pool.idle.lock().retain(|(_, used)| clock::now() < *used + IDLE_TIMEOUT);
         if Arc::strong_count(pool) == 1 && pool.idle.lock().is_empty() {
-            pools.remove(&routine);
+            pools.remove(&key);
             return;
         }
     }
@@ -79,12 +138,14 @@ impl RuntimeLease {
     /// While it waits, the progress of the calls ahead counts as its own.
     async fn acquire(
         pool: &RoutinePool,
+        caller: &Caller,
         progress: &Arc<CallProgress>,
     ) -> Result<OwnedSemaphorePermit> {
-        let (mut permit, mut seen) = (std::pin::pin!(pool.permits.clone().acquire_owned()), 0);
+        let queue = &pool.queues[usize::from(caller.is_job)];
+        let (mut permit, mut seen) = (std::pin::pin!(queue.permits.clone().acquire_owned()), 0);
         loop {
             let acquired = clock::timeout(WATCH_INTERVAL, &mut permit).await;
-            let mut holders = pool.holders.lock();
+            let mut holders = queue.holders.lock();
             holders.retain(|holder| {
                 holder.strong_count() > 0 && holder.as_ptr() != Arc::as_ptr(progress)
             });
@@ -102,18 +163,30 @@ impl RuntimeLease {
         }
     }
 
-    async fn idle(routine: &Arc<Routine>, progress: &Arc<CallProgress>) -> Result<Option<Self>> {
-        let pool = pool_of(routine);
-        let _permit = Self::acquire(&pool, progress).await?;
+    async fn idle(
+        routine: &Arc<Routine>,
+        caller: &Caller,
+        progress: &Arc<CallProgress>,
+    ) -> Result<Option<Self>> {
+        let pool = pool_of(routine, caller);
+        let _permit = Self::acquire(&pool, caller, progress).await?;
         let found = pool.idle.lock().pop();
         Ok(found.map(|(runtime, _)| RuntimeLease { runtime, pool, _permit }))
     }
 
-    pub async fn fresh(routine: &Arc<Routine>, progress: &Arc<CallProgress>) -> Result<Self> {
-        let pool = pool_of(routine);
-        let _permit = Self::acquire(&pool, progress).await?;
+    pub async fn fresh(
+        routine: &Arc<Routine>,
+        caller: &Caller,
+        progress: &Arc<CallProgress>,
+    ) -> Result<Self> {
+        let pool = pool_of(routine, caller);
+        let _permit = Self::acquire(&pool, caller, progress).await?;
         let runtime: Box<dyn FunctionRuntime> = match &routine.definition.language {
-            FunctionLanguage::JavaScript => Box::new(JavaScriptThread::start(routine).await?),
+            FunctionLanguage::JavaScript => {
+                let name = OwnerName::of_role(&caller.role.0).with_object(&routine.function.name);
+                let memory = MemoryLedger::global().owner(name).reservation(MemoryKind::Function);
+                Box::new(JavaScriptThread::start(routine, memory).await?)
+            }
             FunctionLanguage::Link(url) => Box::new(FlightClient::connect(routine, url).await?),
             FunctionLanguage::Python => {
                 progress.set_loading(true);
@@ -139,12 +212,17 @@ impl RuntimeLease {
 }
 
 /// Sends one request.
-pub(crate) async fn call(routine: &Arc<Routine>, batch: Batch<'_>) -> Result<BatchOutcome> {
+pub(crate) async fn call(
+    routine: &Arc<Routine>,
+    caller: &Caller,
+    batch: Batch<'_>,
+) -> Result<BatchOutcome> {
     // The process or connection of an idle runtime may have ended.
-    while let Some(lease) = RuntimeLease::idle(routine, batch.progress).await? {
-        if let Ok(outcome) = lease.call(batch).await {
-            return Ok(outcome);
+    while let Some(lease) = RuntimeLease::idle(routine, caller, batch.progress).await? {
+        match lease.call(batch).await {
+            Err(error) if error.sqlstate() != SqlState::OUT_OF_MEMORY => {}
+            outcome => return outcome,
         }
     }
-    RuntimeLease::fresh(routine, batch.progress).await?.call(batch).await
+    RuntimeLease::fresh(routine, caller, batch.progress).await?.call(batch).await
 }

@@ -100,6 +100,14 @@ impl BatchOutcome {
 pub(crate) trait FunctionRuntime: Send {
     /// `Err` has nothing to do with the rows.
     async fn call(&mut self, batch: Batch<'_>) -> Result<BatchOutcome>;
+
+    /// What it holds in the ledger.
+    fn reserved_bytes(&self) -> usize {
+        0
+    }
+
+    /// Releases that at once. It must be idle, and is dropped next.
+    fn release_memory(&mut self) {}
 }
 
 fn shortened(text: &str) -> String {

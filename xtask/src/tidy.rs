@@ -15,6 +15,7 @@ pub(crate) const LAYERS: &[(&str, u32)] = &[
     ("objects", 1),
     ("expr", 1),
     ("hnsw", 1),
+    ("ledger", 1),
     ("rpc", 1),
     ("protocol", 2),
     ("formats", 3),

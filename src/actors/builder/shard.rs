@@ -18,6 +18,7 @@ use crate::sink_delivery::{SinkDelivery, SinkStats};
 use crate::state::StateReader;
 use crate::stats::{JobMetrics, ShardStats};
 use crate::task::{ShardIdentity, ShardTask, SourceActivity};
+use eddyline_ledger::OwnerName;
 use eddyline_operators::models::vector_index;
 use eddyline_operators::{ShardSpec, SinkLogProgress, chain_operator, head_operator};
 use eddyline_protocol::control::BuildJob;
@@ -228,6 +229,14 @@ impl ShardRegistry {
         }
     }
 
+    /// A compute node may get a job before its catalog entry.
+    fn owner_of(&self, job: JobId) -> OwnerName {
+        match self.config().catalog.borrow().relations.get(&job.into()) {
+            Some(relation) => OwnerName::of_role(&relation.owner).with_object(&relation.name),
+            None => OwnerName::default().with_object(&format!("job {job}")),
+        }
+    }
+
     fn shard_task(
         self: &Arc<Self>,
         site: ShardSite<'_>,
@@ -262,7 +271,7 @@ impl ShardRegistry {
             woke: false,
             activity: SourceActivity::default(),
             metrics: JobMetrics::new(&job.id.to_string()),
-            memory: self.memory.share(),
+            memory: self.memory.share(self.owner_of(job.id)),
         }
     }
 

@@ -19,7 +19,7 @@ const DEFAULT_CONCURRENCY: u64 = 8;
 const MAX_CONCURRENCY: u64 = 256;
 const MAX_RESPONSE_BYTES: usize = 4 << 20;
 /// The estimate for an endpoint that reports no usage.
-const BYTES_PER_TOKEN: usize = 4;
+pub(super) const BYTES_PER_TOKEN: usize = 4;
 
 pub(super) struct ChatModel {
     endpoint: ModelEndpoint,

@@ -1,5 +1,6 @@
 //! The objects that files define, found by a dry run of their statements.
 
+use eddyline_ledger::MemoryKind;
 use eddyline_planner::deploy::{
     ApplyRequest, DefinedName, DefinitionReader, FileStatement, ObjectDefinition, StatementRole,
     check_variables,
@@ -85,7 +86,7 @@ pub(super) async fn read_files(
     let initial = session.variables.all().clone();
     let mut all = Vec::new();
     for file in request.files.keys() {
-        let mut room = session.account.charge();
+        let mut room = session.account.charge(MemoryKind::Parser);
         for statement in eddyline_env::spawn::heavy(true, || {
             eddyline_planner::deploy::file_statements(request, file, |bytes| room.resize(bytes))
         })? {

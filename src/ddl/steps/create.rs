@@ -115,7 +115,8 @@ impl DdlRun<'_> {
             new.relation.function().and_then(eddyline_protocol::function::Routine::of)
             && session.variables.is_on("check_function_bodies")
         {
-            cancel.race(eddyline_udf::check(&Arc::new(routine))).await?;
+            let caller = eddyline_udf::Caller::statement(&session.catalog(), session.user());
+            cancel.race(eddyline_udf::check(&Arc::new(routine), caller)).await?;
         }
         if session.transaction.is_open() {
             new.staging =

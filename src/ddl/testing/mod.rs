@@ -241,7 +241,11 @@ async fn frontend() -> (Frontend, Arc<FakeCluster>) {
     let parts = FrontendParts {
         shared_segments: Default::default(),
         node: NodeId::default(),
-        limits: FrontendLimits { max_sessions: 3, ..FrontendLimits::default() },
+        limits: FrontendLimits {
+            max_sessions: 3,
+            reserved_sessions: 0,
+            ..FrontendLimits::default()
+        },
         coordinator: cluster.clone(),
         ddl: &crate::Ddl,
         store,
@@ -257,6 +261,7 @@ fn options() -> SessionOptions {
     SessionOptions {
         protocol: ClientProtocol::Postgres,
         user: "root".into(),
+        proof: Default::default(),
         database: "dev".into(),
         peer: "here".into(),
         settings: Vec::new(),

@@ -88,19 +88,28 @@ pub(super) fn create(
     let mut callers = super::rebinding::follow_replacement(binder, &relation, &function, &planned)?;
     relation.depends_on = planned;
 
-    let create = CreateRelation {
-        relation,
-        graph: None,
-        exists: false,
-        if_not_exists: false,
-        notices: Vec::new(),
-        sequences: Vec::new(),
-    };
+    let create = creation(binder, relation, &function);
     if callers.steps.is_empty() {
         return Ok(BoundStatement::CreateRelation(Box::new(create)));
     }
     callers.steps.push(DdlStep::Create(Box::new(create)));
     Ok(callers.into())
+}
+
+fn creation(binder: &Binder<'_>, mut relation: Relation, function: &FunctionDef) -> CreateRelation {
+    let needs_schema = binder.needs_schema(function, &relation.schema_name);
+    relation.function_mut().into_iter().for_each(|function| function.needs_schema = needs_schema);
+    let hidden = needs_schema.then(|| {
+        format!("a call of {} without a schema means the built-in function", function.name)
+    });
+    CreateRelation {
+        relation,
+        graph: None,
+        exists: false,
+        if_not_exists: false,
+        notices: hidden.into_iter().collect(),
+        sequences: Vec::new(),
+    }
 }
 
 /// CREATE OR REPLACE of a function that exists. Its new body reads `planned`.
@@ -274,7 +283,15 @@ fn defined(binder: &Binder<'_>, name: String, create: &ast::CreateFunction) -> R
         create.called_on_null,
         Some(ast::FunctionCalledOnNull::Strict | ast::FunctionCalledOnNull::ReturnsNullOnNullInput)
     );
-    let function = FunctionDef { name, arguments, returns, body, strict, procedural: None };
+    let function = FunctionDef {
+        name,
+        arguments,
+        returns,
+        body,
+        strict,
+        procedural: None,
+        needs_schema: false,
+    };
     body_of(&function)?;
     Ok(function)
 }

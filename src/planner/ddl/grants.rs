@@ -218,6 +218,7 @@ pub fn objects(binder: &Binder<'_>, named: &GrantTargets) -> Result<Vec<Privileg
         GrantTargets::Connections(names) => {
             names.iter().map(|name| there(PrivilegeObject::Connection(name.clone()))).collect()
         }
+        GrantTargets::Databases(names) if names.is_empty() => Ok(vec![binder.database()]),
         GrantTargets::Databases(names) => {
             match names.iter().find(|name| !catalog.has_database(name)) {
                 Some(other) => Err(Error::user(

@@ -163,6 +163,7 @@ pub(crate) fn bind_create(binder: &Binder<'_>, tree: &FunctionTree) -> Result<Bo
     let body = tree.body.clone().or(tree.link.as_ref().map(|_| name.clone()));
     let body = body.ok_or_else(|| invalid_definition("no function body specified"))?;
     let function = FunctionDef {
+        needs_schema: false,
         name,
         arguments,
         returns,

@@ -217,4 +217,8 @@ pub enum CatalogChange {
         #[serde(serialize_with = "crate::codec::needs::<27, _, _>")]
         crate::store_change::StoreChange,
     ),
+    /// Counts a request to a model against the caps of its connection.
+    Spend(
+        #[serde(serialize_with = "crate::codec::needs::<27, _, _>")] crate::model_cap::ModelSpend,
+    ),
 }

@@ -485,6 +485,10 @@ const MODELS: &[OptionDef] = &[
     option("budget_requests", Integer),
     option("budget_tokens", Integer),
     option("budget_period", Duration),
+    option("cap_requests", Integer),
+    option("cap_tokens", Integer),
+    option("cap_period", Duration),
+    option("cap_connection", Text),
 ];
 
 /// All declarations.

@@ -12,6 +12,7 @@ use arrow::datatypes::{DataType, Schema, SchemaRef};
 use arrow_row::{RowConverter, SortField};
 use eddyline_protocol::plan::change;
 use eddyline_store::{RowVersionBlocks, RowVersions};
+use eddyline_types::chunk::slice_bytes;
 use eddyline_types::{Epoch, Error, ObjectId, Result};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
@@ -20,7 +21,12 @@ use std::sync::{Arc, OnceLock};
 
 /// Maximum row versions sorted in memory. A larger commit is merged block by block.
 const MAX_SORTED_VERSIONS: u64 = 20_000;
+/// The same in bytes, once for the versions and once for their before images.
+const MAX_SORTED_BYTES: usize = 4 << 20;
+/// Before images that are read first, to learn their width.
+const FIRST_LOOKUP_ROWS: usize = 16;
 const CHANGE_BATCH_ROWS: usize = 4096;
+const CHANGE_BATCH_BYTES: usize = 512 << 10;
 
 /// Some or all of the changes of one commit.
 #[derive(Debug)]
@@ -86,34 +92,80 @@ pub(super) async fn changes(
     let spans = match written.rows() {
         0 => vec![],
         rows if rows <= MAX_SORTED_VERSIONS => vec![CommitSpan { after, upto, is_large: false }],
-        _ => spans(
-            after,
-            written.epochs(after).await?.into_iter().filter(|(epoch, _)| *epoch <= upto),
-        ),
+        _ => split(&written, after, upto, MAX_SORTED_VERSIONS).await?,
     };
     let work = Arc::new((reader, written));
-    let parts = futures::stream::iter(spans).then(move |span| {
+    let parts = futures::stream::try_unfold(VecDeque::from(spans), move |mut spans| {
         let work = work.clone();
         async move {
-            if span.is_large {
-                return Ok::<_, Error>(large(work, span));
+            while let Some(span) = spans.pop_front() {
+                if span.is_large {
+                    return Ok::<_, Error>(Some((large(work, span), spans)));
+                }
+                match small(&work.0, &work.1, span).await? {
+                    Ok(parts) => {
+                        let parts = futures::stream::iter(parts.into_iter().map(Ok));
+                        return Ok(Some((parts.boxed(), spans)));
+                    }
+                    Err(rows) => {
+                        let smaller =
+                            split(&work.1, span.after, span.upto, rows as u64 / 2).await?;
+                        smaller.into_iter().rev().for_each(|span| spans.push_front(span));
+                    }
+                }
             }
-            let all = work.1.read(span.after, span.upto).try_collect::<Vec<_>>().await?;
-            let parts = ChangedVersions::new(&work.0, span.after, all).await?.parts(None)?;
-            Ok(futures::stream::iter(parts.into_iter().map(Ok)).boxed())
+            Ok(None)
         }
     });
     Ok(parts.try_flatten().boxed())
 }
 
+async fn split(
+    written: &RowVersionBlocks,
+    after: Epoch,
+    upto: Epoch,
+    max_versions: u64,
+) -> Result<Vec<CommitSpan>> {
+    let commits = written.epochs(after).await?.into_iter().filter(|(epoch, _)| *epoch <= upto);
+    Ok(spans(after, commits, max_versions))
+}
+
+/// The changes of commits that are sorted together. `Err`: about this many rows have filled the
+/// memory for that.
+async fn small(
+    reader: &RelationReader,
+    written: &RowVersionBlocks,
+    span: CommitSpan,
+) -> Result<Result<Vec<ChangeBatch>, usize>> {
+    let (mut all, mut bytes) = (Vec::new(), 0);
+    let mut blocks = written.read(span.after, span.upto);
+    while let Some(block) = blocks.try_next().await? {
+        bytes += slice_bytes(&block.rows);
+        all.push(block);
+        if bytes > MAX_SORTED_BYTES {
+            return Ok(Err(all.iter().map(|block| block.keys.len()).sum()));
+        }
+    }
+    let mut versions = ChangedVersions::new(reader, all)?;
+    versions.advance(reader, span.after).await?;
+    if !versions.rest.is_empty() {
+        return Ok(Err(versions.order.len()));
+    }
+    versions.parts(None).map(Ok)
+}
+
 /// Groups adjacent small commits.
-fn spans(mut after: Epoch, commits: impl Iterator<Item = (Epoch, u64)>) -> Vec<CommitSpan> {
+fn spans(
+    mut after: Epoch,
+    commits: impl Iterator<Item = (Epoch, u64)>,
+    max_versions: u64,
+) -> Vec<CommitSpan> {
     let (mut spans, mut rows): (Vec<CommitSpan>, u64) = (vec![], 0);
     for (upto, count) in commits {
         match spans.last_mut() {
-            Some(last) if rows + count <= MAX_SORTED_VERSIONS => last.upto = upto,
+            Some(last) if rows + count <= max_versions => last.upto = upto,
             _ => {
-                spans.push(CommitSpan { after, upto, is_large: count > MAX_SORTED_VERSIONS });
+                spans.push(CommitSpan { after, upto, is_large: count > max_versions });
                 rows = 0;
             }
         }
@@ -132,11 +184,18 @@ fn large(
     let reader = work.0.clone();
     let parts = blocks.and_then(move |group| {
         let reader = reader.clone();
-        async move {
-            let parts =
-                ChangedVersions::new(&reader, span.after, group).await?.parts(Some(span.upto))?;
-            Ok(futures::stream::iter(parts.into_iter().map(Ok)))
-        }
+        let state = ChangedVersions::new(&reader, group).map(|versions| (versions, reader));
+        let next = move |(mut versions, reader): (ChangedVersions, RelationReader)| async move {
+            if versions.rest.is_empty() {
+                return Ok::<_, Error>(None);
+            }
+            versions.advance(&reader, span.after).await?;
+            let parts = versions.parts(Some(span.upto))?.into_iter().map(Ok::<_, Error>);
+            Ok(Some((futures::stream::iter(parts), (versions, reader))))
+        };
+        std::future::ready(
+            state.map(|state| futures::stream::try_unfold(state, next).try_flatten()),
+        )
     });
     let end = visible(&work.0).map(|(schema, shown)| {
         ChangeBatch::new(
@@ -179,8 +238,10 @@ struct ChangedVersions {
     is_deleted: Vec<bool>,
     rows: RecordBatch,
     before: RecordBatch,
-    /// Versions by key, and then by epoch.
+    /// The versions whose before images are read: by key, and then by epoch.
     order: Vec<u32>,
+    /// Those that follow them.
+    rest: Vec<u32>,
     /// Parallel to `order`: the row in `before`, for the first version of each key.
     old: Vec<Option<u32>>,
     /// The multiplicities of `rows` and `before`.
@@ -191,7 +252,7 @@ struct ChangedVersions {
 type DeltaRowIndex = (usize, usize);
 
 impl ChangedVersions {
-    async fn new(reader: &RelationReader, after: Epoch, all: Vec<RowVersions>) -> Result<Self> {
+    fn new(reader: &RelationReader, all: Vec<RowVersions>) -> Result<Self> {
         let (schema, shown) = visible(reader)?;
         let stored = &reader.desc().schema;
         let relation = reader.relation().id;
@@ -212,6 +273,7 @@ impl ChangedVersions {
                 rows,
                 before,
                 order: vec![],
+                rest: vec![],
                 old: vec![],
                 weights,
             });
@@ -227,36 +289,6 @@ impl ChangedVersions {
             let of = |n: u32| (keys.value(n as usize), epochs[n as usize]);
             of(*a).cmp(&of(*b))
         });
-        let first =
-            |i: usize| i == 0 || keys.value(order[i] as usize) != keys.value(order[i - 1] as usize);
-        let firsts: Vec<usize> = (0..order.len()).filter(|i| first(*i)).collect();
-        let mut old = vec![None; order.len()];
-        let mut before = RecordBatch::new_empty(stored.clone());
-        // Append-only rows have no before image, unless they have multiplicities.
-        if !reader.relation().append_only || reader.is_weighted() {
-            let wanted = BinaryArray::from_iter_values(
-                firsts.iter().map(|i| keys.value(order[*i] as usize)),
-            );
-            let table = reader.desc().id;
-            let (snapshot, epoch) = reader
-                .snapshot()
-                .clone()
-                .at(table, after)
-                .ok_or_else(|| super::changes_expired(reader, after))?;
-            let (positions, found) = snapshot.get(table, epoch, &wanted, None).await?;
-            positions
-                .iter()
-                .enumerate()
-                .for_each(|(row, position)| old[firsts[*position]] = Some(row as u32));
-            before = found;
-        }
-        let weight = |batch: &RecordBatch| {
-            batch.columns().last().and_then(|c| c.as_any().downcast_ref::<Int64Array>()).cloned()
-        };
-        let weights = reader.is_weighted().then(|| weight(&rows).zip(weight(&before)));
-        let weights = weights
-            .map(|w| w.ok_or_else(|| Error::corruption("a multiset's rows have no weights")))
-            .transpose()?;
         Ok(ChangedVersions {
             relation,
             schema,
@@ -265,11 +297,53 @@ impl ChangedVersions {
             epochs,
             is_deleted,
             rows,
-            before,
-            order,
-            old,
-            weights,
+            before: RecordBatch::new_empty(stored.clone()),
+            order: vec![],
+            rest: order,
+            old: vec![],
+            weights: None,
         })
+    }
+
+    /// Moves on to the next keys, as many as have before images that fit.
+    async fn advance(&mut self, reader: &RelationReader, after: Epoch) -> Result<()> {
+        let mut order = std::mem::take(&mut self.rest);
+        let key = |i: usize| self.keys.value(order[i] as usize);
+        let firsts = Vec::from_iter((0..order.len()).filter(|i| *i == 0 || key(*i) != key(i - 1)));
+        let mut old = vec![None; order.len()];
+        let (mut found, mut done, mut count, mut bytes) = (Vec::new(), 0, 0, 0);
+        // Append-only rows have no before image, unless they have multiplicities.
+        if reader.relation().append_only && !reader.is_weighted() {
+            done = firsts.len();
+        }
+        while done < firsts.len() && bytes <= MAX_SORTED_BYTES {
+            let table = reader.desc().id;
+            let past = reader.snapshot().clone().at(table, after);
+            let (snapshot, epoch) = past.ok_or_else(|| super::changes_expired(reader, after))?;
+            let fitting = MAX_SORTED_BYTES * count.max(1) / bytes.max(1);
+            let step = fitting.clamp(1, FIRST_LOOKUP_ROWS * done.max(1));
+            let next = &firsts[done..firsts.len().min(done + step)];
+            let wanted = BinaryArray::from_iter_values(next.iter().map(|i| key(*i)));
+            let (positions, rows) = snapshot.get(table, epoch, &wanted, None).await?;
+            for (position, row) in positions.iter().zip(count as u32..) {
+                old[next[*position]] = Some(row);
+            }
+            done += next.len();
+            count += rows.num_rows();
+            bytes += slice_bytes(&rows);
+            found.push(rows);
+        }
+        self.before = concat_batches(&reader.desc().schema, &found)?;
+        self.rest = order.split_off(firsts.get(done).copied().unwrap_or(order.len()));
+        (self.order, self.old) = (order, old);
+        let weight = |batch: &RecordBatch| {
+            batch.columns().last().and_then(|c| c.as_any().downcast_ref::<Int64Array>()).cloned()
+        };
+        let weights = reader.is_weighted().then(|| weight(&self.rows).zip(weight(&self.before)));
+        self.weights = weights
+            .map(|w| w.ok_or_else(|| Error::corruption("a multiset's rows have no weights")))
+            .transpose()?;
+        Ok(())
     }
 
     /// Splits the changes into batches by commit. With `of`, they are only a part of that commit.
@@ -277,6 +351,9 @@ impl ChangedVersions {
         let mut changes = self.changes();
         self.forget_unchanged(&mut changes)?;
         changes.sort_by_key(|(epoch, _, _)| *epoch);
+        let width = |rows: &RecordBatch| slice_bytes(rows) / rows.num_rows().max(1);
+        let row_bytes = width(&self.rows).max(width(&self.before)).max(1);
+        let batch_rows = (CHANGE_BATCH_BYTES / row_bytes).clamp(1, CHANGE_BATCH_ROWS);
         let mut parts = vec![];
         let mut rest = changes.as_slice();
         while let Some((epoch, _, _)) = rest.first() {
@@ -284,14 +361,9 @@ impl ChangedVersions {
             let mut commit = VecDeque::from([&rest[..end]]);
             while let Some(changes) = commit.pop_front() {
                 // Keep both halves of an update in one batch.
-                let cut = if changes
-                    .get(CHANGE_BATCH_ROWS)
-                    .is_some_and(|(_, kind, _)| *kind == change::AFTER)
-                {
-                    CHANGE_BATCH_ROWS + 1
-                } else {
-                    CHANGE_BATCH_ROWS
-                };
+                let splits_update =
+                    changes.get(batch_rows).is_some_and(|(_, kind, _)| *kind == change::AFTER);
+                let cut = batch_rows + usize::from(splits_update);
                 let (now, later) = changes.split_at(cut.min(changes.len()));
                 let kinds = now.iter().map(|(_, kind, _)| *kind).collect();
                 let places: Vec<DeltaRowIndex> = now.iter().map(|(_, _, place)| *place).collect();
@@ -427,6 +499,6 @@ mod tests {
             upto: Epoch(upto),
             is_large,
         });
-        assert_eq!(spans(Epoch(1), commits.into_iter()), wanted);
+        assert_eq!(spans(Epoch(1), commits.into_iter(), MAX_SORTED_VERSIONS), wanted);
     }
 }

@@ -224,6 +224,11 @@ impl FeedSubscriber {
             .or_else(|error| if tail::is_gone(&error) { Ok(Epoch::MAX) } else { Err(error) })
     }
 
+    /// Whether it reads the store itself, instead of sharing the recent changes.
+    pub fn reads_alone(&self) -> bool {
+        self.snapshot.is_some() || self.missed.is_some()
+    }
+
     /// Whether all commits up to an epoch were delivered.
     pub fn has_delivered(&self, upto: Epoch) -> bool {
         self.snapshot.is_none() && !self.is_inside && self.position >= upto

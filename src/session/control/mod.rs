@@ -65,7 +65,7 @@ impl SessionControl {
         entry: Arc<SessionEntry>,
         conditions: Arc<CommitConditions>,
     ) -> Self {
-        let account = frontend.budget().account(&entry.options().user);
+        let account = frontend.budget().account_of(entry.memory().clone());
         SessionControl { frontend, entry, account, conditions, state: Mutex::default() }
     }
 
@@ -152,12 +152,14 @@ impl SessionControl {
     pub fn call_routine(
         &self,
         routine: &Arc<Routine>,
+        caller: &eddyline_udf::Caller,
         arguments: Vec<ArrayRef>,
         rows: usize,
     ) -> Result<ArrayRef> {
         let (cancel, (reply, answer)) = (self.entry.cancel(), std::sync::mpsc::channel());
         let call = eddyline_udf::call(
             routine.clone(),
+            caller.clone(),
             arguments,
             rows,
             eddyline_udf::FailurePolicy::Abort,

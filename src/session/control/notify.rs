@@ -5,6 +5,7 @@ use super::{PendingAction, SessionControl};
 use crate::commit_conditions::wait_until_durable;
 use crate::frontend::Frontend;
 use eddyline_env::{clock, spawn};
+use eddyline_ledger::MemoryKind;
 use eddyline_protocol::catalog::{CatalogChange, Notification};
 use eddyline_types::{Error, NodeId, Result, SqlState};
 use std::hash::{Hash, Hasher};
@@ -103,7 +104,7 @@ impl SessionControl {
             if state.queued.contains(&queued) {
                 return Ok(());
             }
-            let charge = self.account.hold(bytes).map_err(|_| {
+            let charge = self.account.hold(MemoryKind::Transaction, bytes).map_err(|_| {
                 Error::user(
                     SqlState::OUT_OF_MEMORY,
                     "out of memory: too many notifications in one transaction",

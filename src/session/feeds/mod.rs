@@ -2,16 +2,20 @@
 
 pub(crate) mod cursor;
 
+use crate::client::ClientProtocol;
 use crate::frontend::Frontend;
 use crate::meta_client::MetaClient;
+use crate::registry::SessionEntry;
 use arrow::datatypes::SchemaRef;
 use eddyline_env::clock;
+use eddyline_ledger::MemoryReservation;
 use eddyline_protocol::Relation;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::subscription::FEED_RETENTION_MS;
 use eddyline_raft_meta::MetaRequest;
 use eddyline_serving::feed::{FeedEvent, FeedMetaClient, FeedSubscriber};
 use eddyline_system::health::HealthStatus;
+use eddyline_types::chunk::slice_bytes;
 use eddyline_types::{Epoch, Error, JobId, ObjectId, Result, SqlState};
 use futures::future::BoxFuture;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -19,12 +23,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// A feed holds an event, the blocks that it was read from, and its text.
+const EVENT_COPIES: usize = 3;
 
 /// A change feed that ends when its user loses access.
 pub struct ChangeFeed {
     pub(crate) follower: FeedSubscriber,
     pub(crate) frontend: Frontend,
     pub(crate) user: String,
+    /// The session that has opened it.
+    pub(crate) entry: Arc<SessionEntry>,
+    /// What it has read from the store for itself.
+    pub(crate) memory: MemoryReservation,
+    /// The size of the last event's rows.
+    pub(crate) event_bytes: usize,
     /// The catalog version of the last privilege check.
     pub(crate) checked: u64,
     /// The relation that last had the name under which the feed was opened.
@@ -158,14 +170,36 @@ impl ChangeFeed {
 
     /// Waits for the next event. Cancel-safe.
     pub async fn next(&mut self) -> Result<FeedEvent> {
+        let wanted = if self.follower.reads_alone() { self.event_bytes * EVENT_COPIES } else { 0 };
+        self.memory.resize_or_wait(wanted).await?;
         let news = self.follower.next().await?;
-        let catalog = self.frontend.catalog();
+        self.check_access()?;
+        self.event_bytes = match &news {
+            FeedEvent::Rows(rows) => slice_bytes(rows),
+            FeedEvent::Changes(part) => slice_bytes(&part.rows),
+            FeedEvent::SnapshotEnd | FeedEvent::Progress => 0,
+        };
+        let is_own = self.follower.reads_alone();
+        self.memory.record(if is_own { self.event_bytes * EVENT_COPIES } else { 0 });
+        Ok(news)
+    }
+
+    /// Fails if its user may no longer read the relation. Over HTTP, where each request logs in, the
+    /// login must still be valid too.
+    pub fn check_access(&mut self) -> Result<()> {
+        let (options, catalog) = (self.entry.options(), self.frontend.catalog());
+        if options.protocol == ClientProtocol::Http {
+            self.entry.check_role(&catalog)?;
+            options.proof.check_credential(&catalog, &options.user)?;
+            self.frontend.check_login(&options.user, &options.database)?;
+        }
         if catalog.version != self.checked {
+            self.entry.check_role(&catalog)?;
             let relation = self.follower.relation();
             let name = catalog.relations.get(&relation).map_or("", |r| r.name.as_str());
             check(&self.frontend, &self.user, relation, name)?;
             self.checked = catalog.version;
         }
-        Ok(news)
+        Ok(())
     }
 }

@@ -1,12 +1,14 @@
 //! State shared by all sessions of a node: engine handles, limits and the session registry.
 
 pub(crate) mod caches;
+pub(crate) mod prepared_plans;
 
 use crate::audit::AuditLog;
 use crate::budget::ClientMemoryBudget;
 use crate::client::{CancelKey, DATABASE, SessionInfo, SessionOptions};
 use crate::ddl_executor::DdlExecutor;
 use crate::frontend::caches::NotificationRelay;
+use crate::frontend::prepared_plans::PreparedPlanCache;
 use crate::meta_client::MetaClient;
 use crate::registry::{AdvisoryRecords, SessionRegistry};
 use crate::sequences::SequenceCache;
@@ -35,6 +37,8 @@ use std::time::Duration;
 pub struct FrontendLimits {
     /// Maximum concurrent sessions. Further ones fail with 53300.
     pub max_sessions: usize,
+    /// Superusers and the server itself may open this many more.
+    pub reserved_sessions: usize,
     /// Memory of all running queries together, in bytes; a query that needs more gets 53200.
     pub query_memory_bytes: usize,
     /// Total client memory outside queries, in bytes (see [`crate::budget`]).
@@ -56,6 +60,7 @@ impl Default for FrontendLimits {
     fn default() -> Self {
         FrontendLimits {
             max_sessions: 1000,
+            reserved_sessions: 16,
             query_memory_bytes: 512 << 20,
             client_memory_bytes: 512 << 20,
             query_threads: 2,
@@ -64,6 +69,13 @@ impl Default for FrontendLimits {
             access: AccessPolicy::default(),
             is_read_only: false,
         }
+    }
+}
+
+impl FrontendLimits {
+    /// How many sessions may be open, with a new one of a superuser or of another role.
+    pub fn sessions(&self, is_superuser: bool) -> usize {
+        self.max_sessions + if is_superuser { self.reserved_sessions } else { 0 }
     }
 }
 
@@ -122,6 +134,7 @@ struct FrontendInner {
     relay: NotificationRelay,
     advisory_records: AdvisoryRecords,
     shared_plans: SharedPlans,
+    prepared_plans: Arc<PreparedPlanCache>,
     /// By user. Each REST request opens a session, and building its variables would take longer
     /// than a lookup.
     default_variables: parking_lot::Mutex<std::collections::BTreeMap<String, SessionVariables>>,
@@ -178,6 +191,7 @@ impl Frontend {
             relay: NotificationRelay::default(),
             advisory_records: AdvisoryRecords::default(),
             shared_plans: SharedPlans::default(),
+            prepared_plans: PreparedPlanCache::new(),
             default_variables: Default::default(),
         };
         Ok(Frontend { inner: Arc::new(inner) })
@@ -211,6 +225,10 @@ impl Frontend {
 
     pub(crate) fn shared_plans(&self) -> &SharedPlans {
         &self.inner.shared_plans
+    }
+
+    pub(crate) fn prepared_plans(&self) -> &Arc<PreparedPlanCache> {
+        &self.inner.prepared_plans
     }
 
     /// The TLS configuration for clients, if enabled.

@@ -22,7 +22,7 @@ const MAX_SHAPES: usize = 256;
 /// Memory of one session's cache.
 const MAX_BYTES: usize = 4 << 20;
 
-fn current_minute() -> u64 {
+pub(crate) fn current_minute() -> u64 {
     clock::unix_millis() / 60_000
 }
 
@@ -36,7 +36,7 @@ fn is_candidate(sql: &str) -> bool {
 }
 
 /// Whether a text may have the constant `'now'`, which the binder evaluates.
-fn mentions_now(sql: &str) -> bool {
+pub(crate) fn mentions_now(sql: &str) -> bool {
     sql.to_ascii_lowercase()
         .replace("now()", "")
         .split(|c: char| !c.is_ascii_alphabetic())

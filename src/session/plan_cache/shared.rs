@@ -7,10 +7,13 @@ use crate::statement::PreparedStatement;
 use std::sync::Arc;
 
 impl Session {
-    /// `None` once the session has changed the catalog: it may then see objects that no other does.
+    /// False once the session has changed the catalog: it may then see objects that no other does.
+    pub(crate) fn sees_only_shared_objects(&self) -> bool {
+        self.view.version().1 == 0 && self.transaction.check_alive().is_ok()
+    }
+
     fn shared_key(&self, sql: &str) -> Option<SharedPlanKey> {
-        let is_pristine = self.view.version().1 == 0 && self.transaction.check_alive().is_ok();
-        (is_pristine && is_candidate(sql))
+        (self.sees_only_shared_objects() && is_candidate(sql))
             .then(|| [sql, self.database(), self.login(), self.user()].map(str::to_owned))
     }
 

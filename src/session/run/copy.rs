@@ -14,11 +14,14 @@ use crate::write::pin::pin;
 use crate::write::retry::{RetryReason, Retryable, StatementStart, with_retries};
 use crate::write::{commit, statement};
 use arrow::array::{ArrayRef, AsArray, RecordBatch, RecordBatchOptions, new_null_array};
+use arrow::datatypes::DataType;
 use arrow::datatypes::{Field, Schema};
 use eddyline_connect::UndecodedRecord;
 use eddyline_env::clock::StatementTime;
 use eddyline_env::spawn;
 use eddyline_expr::assignment;
+use eddyline_expr::assignment::assign;
+use eddyline_ledger::MemoryKind;
 use eddyline_protocol::{Catalog, Relation};
 use eddyline_serving::CancelToken;
 use eddyline_serving::write::spilled::working_bytes;
@@ -78,7 +81,25 @@ pub(crate) async fn to_file(
     )))
 }
 
-/// A long INSERT of constants.
+/// The rows of a long INSERT: the given ones, or else its parameters in their columns.
+pub(crate) fn rows_of_parameters(
+    rows: &RecordBatch,
+    types: &[(DataType, DataType)],
+    parameters: &[ArrayRef],
+) -> Result<RecordBatch> {
+    if types.is_empty() {
+        return Ok(rows.clone());
+    }
+    let columns = rows.schema_ref().fields().iter().enumerate().map(|(at, field)| {
+        let cells = parameters.iter().skip(at).step_by(rows.num_columns());
+        let cells = cells.map(|cell| assign(cell, &types[at].1)).collect::<Result<Vec<_>>>()?;
+        let column = arrow::compute::concat(&Vec::from_iter(cells.iter().map(AsRef::as_ref)))?;
+        assign(&column, field.data_type())
+    });
+    Ok(RecordBatch::try_new(rows.schema(), columns.collect::<Result<_>>()?)?)
+}
+
+/// A long INSERT of constants or parameters.
 pub(crate) async fn insert_rows(
     session: &mut Session,
     into: &CopyIn,
@@ -136,7 +157,7 @@ pub(crate) async fn copy_in(
         .ok_or_else(|| Error::internal("no COPY is waiting for rows"))?;
     let mut parts = CopyParts {
         batches: rows.fuse(),
-        held: session.account.charge(),
+        held: session.account.charge(MemoryKind::Transaction),
         max_bytes: bulk::part_bytes(session),
     };
     let rows =

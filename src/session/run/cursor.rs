@@ -6,6 +6,7 @@ use crate::query_cursor::QueryCursor;
 use crate::session::Session;
 use arrow::array::ArrayRef;
 use arrow::datatypes::{Field, Schema, SchemaRef};
+use eddyline_ledger::MemoryKind;
 use eddyline_serving::CancelToken;
 use eddyline_sql::statement::{CursorOptions, FetchDirection, SelectQuery};
 use eddyline_types::{Error, Result, SqlState};
@@ -28,7 +29,7 @@ pub(crate) async fn declare(
     }
     check_new(session, name)?;
     // The cursor lives longer than the statement: a later cancel request must not end it.
-    let cursor_cancel = CancelToken::default();
+    let cursor_cancel = cancel.detached();
     let forward_cancel = async {
         cursor_cancel.cancel(cancel.cancelled().await);
         std::future::pending().await
@@ -42,7 +43,7 @@ pub(crate) async fn declare(
     let schema = outcome.schema.ok_or_else(|| Error::internal("a query has no columns"))?;
     session.cursors.insert(
         name.to_owned(),
-        QueryCursor::new(schema, outcome.rows, options, session.account.charge()),
+        QueryCursor::new(schema, outcome.rows, options, session.account.charge(MemoryKind::Cursor)),
     );
     Ok(StatementOutcome::done(CommandTag::Plain("DECLARE CURSOR".into()))
         .with_notices(outcome.notices))
@@ -58,7 +59,12 @@ impl Session {
         let schema = Schema::new(fields.collect::<Vec<_>>());
         self.cursors.insert(
             name.to_owned(),
-            QueryCursor::new(schema.into(), rows, CursorOptions::default(), self.account.charge()),
+            QueryCursor::new(
+                schema.into(),
+                rows,
+                CursorOptions::default(),
+                self.account.charge(MemoryKind::Cursor),
+            ),
         );
     }
 

@@ -233,7 +233,10 @@ async fn run_bound(
         S::Replay { errors, spec, into } => copy::replay(session, errors, spec, into, cancel).await,
 
         S::CopyIn(copy) => copy::start_in(session, copy),
-        S::InsertRows { into, rows } => copy::insert_rows(session, into, rows, cancel).await,
+        S::InsertRows { into, rows, parameters: types } => {
+            let rows = copy::rows_of_parameters(rows, types, parameters)?;
+            copy::insert_rows(session, into, &rows, cancel).await
+        }
         S::CopyOut { query, file: Some(path), .. } => {
             copy::to_file(session, query, path, cancel).await
         }

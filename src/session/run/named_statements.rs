@@ -8,6 +8,7 @@ use crate::statement::{NamedStatement, SessionStatement};
 use arrow::array::ArrayRef;
 use arrow::datatypes::DataType;
 use eddyline_expr::{assignment, pg_types};
+use eddyline_ledger::MemoryKind;
 use eddyline_serving::CancelToken;
 use eddyline_sql::statement::ParsedStatement;
 use eddyline_types::{Error, Result, SqlState};
@@ -29,8 +30,9 @@ pub(crate) async fn prepare(
     let statement = SessionStatement::of(parsed.clone());
     let hints: Vec<Option<DataType>> = types.iter().cloned().map(Some).collect();
     // Bound now for its errors, and again by EXECUTE.
-    session.plan(&statement, &hints, cancel).await?;
-    session.named.insert(name.to_owned(), NamedStatement { statement, hints });
+    let named = NamedStatement::of(&*session.plan(&statement, &hints, cancel).await?);
+    let held = session.account.hold(MemoryKind::Plan, name.len() + named.bytes())?;
+    session.named.insert(name.to_owned(), (named, held));
     Ok(StatementOutcome::done(CommandTag::Plain("PREPARE".into())))
 }
 
@@ -42,7 +44,7 @@ pub(crate) async fn execute(
     cancel: &CancelToken,
 ) -> Result<StatementOutcome> {
     let named = session.prepared_as(name)?;
-    let prepared = session.plan(&named.statement, &named.hints, cancel).await?;
+    let prepared = session.plan(&session.parse_named(&named)?, &named.hints, cancel).await?;
     if values.len() != prepared.parameters.len() {
         return Err(Error::user(
             SqlState::SYNTAX_ERROR,
@@ -77,15 +79,16 @@ pub(crate) async fn execute(
 impl Session {
     /// A statement that PREPARE or the protocol has prepared.
     pub(crate) fn prepared_as(&self, name: &str) -> Result<NamedStatement> {
-        let of_wire = || self.wire_statements.known.get(name).map(|p| p.named());
-        self.named.get(name).cloned().or_else(of_wire).ok_or_else(|| unknown_statement(name))
+        let of_wire = || self.wire_statements.known.get(name).map(|p| p.definition());
+        let of_sql = self.named.get(name).map(|(named, _)| named.clone());
+        of_sql.or_else(of_wire).ok_or_else(|| unknown_statement(name))
     }
 }
 
 /// EXPLAIN of a prepared statement.
 pub(crate) fn explained(session: &Session, name: &str, json: bool) -> Result<SessionStatement> {
     let format = if json { "JSON" } else { "TEXT" };
-    let text = format!("EXPLAIN (FORMAT {format}) {}", session.prepared_as(name)?.statement.text());
+    let text = format!("EXPLAIN (FORMAT {format}) {}", session.prepared_as(name)?.text);
     session.parse(&text)?.pop().ok_or_else(|| Error::internal("an empty statement"))
 }
 

@@ -8,6 +8,7 @@ use crate::outcome::{CommandTag, Notice, RowStream, StatementOutcome};
 use crate::session::Session;
 use arrow::array::RecordBatch;
 use eddyline_env::clock;
+use eddyline_ledger::MemoryKind;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::database::split_schema;
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
@@ -158,7 +159,7 @@ pub(crate) async fn fetch(
     let most = count.map_or(usize::MAX, |count| usize::try_from(count).unwrap_or(usize::MAX));
     let filled = cancel.race(async {
         cursor.acknowledge(session).await?;
-        cursor.fill(most, wait, session.account.charge()).await
+        cursor.fill(most, wait, session.account.charge(MemoryKind::Feed)).await
     });
     let fetched = filled.await.and_then(|()| cursor.take(most));
     let warning = cursor.feed.get_mut().warning().map(|cause| Notice::warning("01000", cause));
@@ -274,11 +275,16 @@ impl Session {
             return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, message)
                 .with_hint("Subscribe to a table or a materialized view."));
         }
+        self.check_role()?;
         let user = self.user().to_owned();
         check(&self.frontend, &user, relation.id, &relation.name)?;
         let keeper = Arc::new(FeedMetaAdapter(self.frontend.coordinator().clone()));
         let follower = self.frontend.serving().feeds().follow(relation.id, from, keeper).await?;
+        let owner = self.entry.memory().name().clone().with_object(&relation.name);
         Ok(ChangeFeed {
+            entry: self.entry.clone(),
+            event_bytes: 0,
+            memory: self.entry.memory().ledger().owner(owner).reservation(MemoryKind::Feed),
             follower,
             frontend: self.frontend.clone(),
             user,
@@ -295,5 +301,20 @@ impl Session {
         }
         // No identifier contains the separator.
         format!("{}\0{name}", self.user())
+    }
+}
+
+impl Session {
+    /// Shows the session as one that delivers a feed from now on. The future ends when it is
+    /// cancelled or terminated, and keeps it open until then.
+    pub fn serve_feed(self, feed: &ChangeFeed) -> futures::future::BoxFuture<'static, Error> {
+        self.frontend.registry().mark_as_feed(self.cancel_key().process_id);
+        let statement =
+            format!("SUBSCRIBE {}", eddyline_types::identifier::quote_ident(&feed.named.name));
+        let cancel = self.entry.start(&statement, &self.transaction);
+        Box::pin(async move {
+            let _session = self;
+            cancel.cancelled().await.error()
+        })
     }
 }

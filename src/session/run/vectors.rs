@@ -3,11 +3,14 @@
 
 use crate::session::Session;
 use arrow::array::{Array, ArrayRef, AsArray, new_null_array};
-use eddyline_connect::{CallOutcome, open_model};
+use eddyline_connect::{CallOutcome, ExternalFunction, SpendRecorder};
+use eddyline_protocol::ConnectorSpec;
+use eddyline_protocol::catalog::CatalogChange;
 use eddyline_serving::CancelToken;
 use eddyline_serving::direct::{DirectPlan, VectorSearch};
 use eddyline_sql::statement::SelectQuery;
 use eddyline_types::Result;
+use std::sync::Arc;
 
 /// The parameters of a query, then the results of its model calls.
 pub(super) async fn with_embeddings(
@@ -23,7 +26,7 @@ pub(super) async fn with_embeddings(
             parameters.push(new_null_array(&call.endpoint.model_result_type(), 1));
             continue;
         }
-        let endpoint = open_model(&call.endpoint, &session.with_secrets(&call.endpoint)?)?;
+        let endpoint = session.open_model(&call.endpoint)?;
         match cancel.race(endpoint.call(&[texts])).await? {
             CallOutcome::Results(vectors) => parameters.push(vectors),
             CallOutcome::Metered { result, .. } => parameters.push(result?),
@@ -52,4 +55,16 @@ pub(super) fn search(session: &Session, plan: &DirectPlan) -> Option<VectorSearc
         ef: number("batch_hnsw_ef_search").or(number("hnsw.ef_search"))?,
         max_rows: number("hnsw.max_scan_tuples")?,
     })
+}
+
+impl Session {
+    /// An endpoint for the model calls of a statement.
+    pub(crate) fn open_model(&self, spec: &ConnectorSpec) -> Result<Arc<dyn ExternalFunction>> {
+        let meta = self.frontend.coordinator().clone();
+        let record: SpendRecorder = Arc::new(move |spend| {
+            let meta = meta.clone();
+            Box::pin(async move { meta.change_catalog(CatalogChange::Spend(spend)).await })
+        });
+        eddyline_connect::open_model(spec, &self.with_secrets(spec)?, record)
+    }
 }

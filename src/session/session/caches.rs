@@ -1,5 +1,6 @@
 //! What a session remembers between its statements.
 
+use crate::session::client_statement::ClientStatement;
 use crate::statement::PreparedStatement;
 use arrow::datatypes::DataType;
 use eddyline_connect::{IcebergQuery, InferredSchema};
@@ -78,13 +79,13 @@ impl FileSchemas {
 /// in Postgres.
 #[derive(Default)]
 pub(crate) struct WireStatements {
-    pub(crate) known: BTreeMap<String, Arc<PreparedStatement>>,
+    pub(crate) known: BTreeMap<String, Arc<ClientStatement>>,
     dropped: Vec<String>,
 }
 
 impl WireStatements {
     /// The protocol has prepared or closed a statement.
-    pub fn set(&mut self, name: &str, prepared: Option<Arc<PreparedStatement>>) {
+    pub fn set(&mut self, name: &str, prepared: Option<Arc<ClientStatement>>) {
         match prepared {
             Some(prepared) => drop(self.known.insert(name.to_owned(), prepared)),
             None => drop(self.known.remove(name)),

@@ -6,8 +6,9 @@
 //! session, so a portal may keep them while others run; dropping them ends the query.
 
 pub(crate) mod caches;
+pub(crate) mod client_statement;
 
-use crate::budget::ClientMemoryAccount;
+use crate::budget::{ClientMemoryAccount, MemoryCharge};
 use crate::client::{CancelKey, ClientProtocol, DATABASE, SessionOptions};
 use crate::commit_conditions::CommitConditions;
 use crate::control::SessionControl;
@@ -16,10 +17,11 @@ use crate::frontend::Frontend;
 use crate::outcome::Notice;
 use crate::plan_validity::PlanDependencies;
 use crate::query_cursor::QueryCursor;
-use crate::registry::{SessionEntry, SessionInbox, SuspendedStatement};
+use crate::registry::{SessionEntry, SessionInbox, SessionLimits, SuspendedStatement};
 use crate::sequences::SessionSequenceAllocator;
+use crate::session::client_statement::ClientStatement;
 use crate::session_catalog::SessionCatalog;
-use crate::statement::{NamedStatement, PreparedStatement, SessionStatement};
+use crate::statement::{NamedStatement, SessionStatement};
 use crate::transaction::{SessionTransaction, TransactionStatus};
 use crate::variable_specs::NO_ROLE;
 use crate::variables::SessionVariables;
@@ -70,7 +72,7 @@ pub struct Session {
     /// Notices from implicit commits, sent with the next result.
     pub notices: Vec<Notice>,
     /// PREPARE name AS ...
-    pub(crate) named: BTreeMap<String, NamedStatement>,
+    pub(crate) named: BTreeMap<String, (NamedStatement, MemoryCharge)>,
     pub(crate) plans: PlanCache,
     pub(crate) files: crate::session::caches::FileSchemas,
     pub(crate) cursors: BTreeMap<String, QueryCursor>,
@@ -104,6 +106,11 @@ impl Drop for Session {
 }
 
 impl Session {
+    /// Fails if the role of its login was dropped, and the name has privileges again.
+    pub(crate) fn check_role(&self) -> Result<()> {
+        self.entry.check_role(&self.frontend.catalog())
+    }
+
     pub(crate) fn open(frontend: Frontend, options: SessionOptions) -> Result<Self> {
         let mut options = options;
         if !frontend.catalog().has_database(&options.database) {
@@ -117,19 +124,24 @@ impl Session {
             DATABASE.clone_into(&mut options.database);
         }
         frontend.check_login(&options.user, &options.database)?;
-        let of_user =
-            frontend.catalog().roles.get(&options.user).and_then(|role| role.max_sessions);
-        Session::admitted(frontend, options, of_user)
+        let catalog = frontend.catalog();
+        options.proof.complete(&catalog, &options.user);
+        options.proof.check_role(&catalog, &options.user)?;
+        let limits = SessionLimits {
+            total: frontend.limits().sessions(catalog.is_superuser(&options.user)),
+            of_user: catalog.roles.get(&options.user).and_then(|role| role.max_sessions),
+        };
+        Session::admitted(frontend, options, limits)
     }
 
-    /// A session of a role that need not be able to log in. `of_user` limits that role's sessions.
+    /// A session of a role that need not be able to log in.
     pub(crate) fn admitted(
         frontend: Frontend,
         options: SessionOptions,
-        of_user: Option<u32>,
+        limits: SessionLimits,
     ) -> Result<Self> {
         let variables = frontend.initial_variables(&options)?;
-        let entry = frontend.registry().open(options, frontend.limits().max_sessions, of_user)?;
+        let entry = frontend.registry().open(options, limits)?;
         entry.set_application(&variables);
         // Each HTTP request is a session, so only its failed logins are audited.
         if entry.options().protocol == ClientProtocol::Postgres {
@@ -154,7 +166,7 @@ impl Session {
                 conditions.clone(),
             )),
             notices: Vec::new(),
-            account: frontend.budget().account(&entry.options().user),
+            account: frontend.budget().account_of(entry.memory().clone()),
             numbers: Session::new_sequences(&frontend, &view, &conditions),
             conditions,
             unconfirmed_login: (!frontend.coordinator().is_current()).then(|| frontend.catalog()),
@@ -329,7 +341,7 @@ impl Session {
     }
 
     /// Registers or removes a protocol-level prepared statement, for EXECUTE and DEALLOCATE.
-    pub fn note_wire_statement(&mut self, name: &str, prepared: Option<Arc<PreparedStatement>>) {
+    pub fn note_wire_statement(&mut self, name: &str, prepared: Option<Arc<ClientStatement>>) {
         self.wire_statements.set(name, prepared);
     }
 

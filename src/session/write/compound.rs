@@ -8,6 +8,7 @@ use crate::outcome::{CommandTag, StatementOutcome};
 use crate::session::Session;
 use arrow::array::{ArrayRef, RecordBatch};
 use eddyline_expr::bound::BoundQuery;
+use eddyline_ledger::MemoryKind;
 use eddyline_protocol::control::DmlChanges;
 use eddyline_serving::query::with_results;
 use eddyline_serving::write::conflict::{self, InsertRequest};
@@ -43,7 +44,7 @@ impl StepRunner<'_> {
         let (mut rows, mut batches) =
             (self.session.frontend.serving().query(self.point, run).await?.rows, Vec::new());
         while let Some(batch) = rows.next().await.transpose()? {
-            self.memory.push(self.session.account.hold(slice_bytes(&batch))?);
+            self.memory.push(self.session.account.hold(MemoryKind::Query, slice_bytes(&batch))?);
             batches.push(batch);
         }
         Ok(batches)
@@ -206,12 +207,10 @@ async fn compute(
             CompoundStep::Modify(step) => {
                 let done = runner.modify(step).await?;
                 let chunks = done.changes.inserts.iter().chain(&done.changes.changes);
-                runner.memory.push(
-                    runner
-                        .session
-                        .account
-                        .hold(chunks.map(|chunk| slice_bytes(chunk.batch())).sum())?,
-                );
+                runner.memory.push(runner.session.account.hold(
+                    MemoryKind::Query,
+                    chunks.map(|chunk| slice_bytes(chunk.batch())).sum(),
+                )?);
                 affected += if number >= statement.counted_from { done.affected } else { 0 };
                 changes.extend((done.affected > 0).then_some((step.relation, done.changes)));
                 done.returning.into_iter().collect()

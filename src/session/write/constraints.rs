@@ -15,6 +15,7 @@ use crate::transaction::deferred::{
 };
 use arrow::array::{Array, RecordBatch, UInt32Array};
 use arrow::compute::{concat_batches, take_record_batch};
+use eddyline_ledger::MemoryKind;
 use eddyline_protocol::constraint::{Deferral, ForeignKey, ReferentialAction};
 use eddyline_protocol::control::DmlChanges;
 use eddyline_protocol::{Catalog, ColumnDef, Relation};
@@ -114,7 +115,7 @@ pub(crate) async fn collect(
         .chain(&changes.changes)
         .map(|chunk| slice_bytes(chunk.batch()))
         .sum();
-    let held = session.account.hold(bytes);
+    let held = session.account.hold(MemoryKind::Transaction, bytes);
     if held.is_err() || session.transaction.changes().bytes() + bytes > bulk::part_bytes(session) {
         return Box::pin(bulk::spill(session, table, changes)).await;
     }
@@ -244,7 +245,10 @@ impl<'a> ConstraintEnforcer<'a> {
 
     /// For a statement whose rows come in parts.
     pub fn in_parts(session: &mut Session, cancel: &'a CancelToken) -> Self {
-        ConstraintEnforcer { held: Some(session.account.charge()), ..Self::new(session, cancel) }
+        ConstraintEnforcer {
+            held: Some(session.account.charge(MemoryKind::Transaction)),
+            ..Self::new(session, cancel)
+        }
     }
 
     /// Takes changes that are about to be collected.
@@ -305,7 +309,8 @@ impl<'a> ConstraintEnforcer<'a> {
             while children.has_more() {
                 let rows = cancel.race(children.next_part(action.part_bytes(session))).await?;
                 if children.has_more() {
-                    self.held.get_or_insert_with(|| session.account.charge());
+                    self.held
+                        .get_or_insert_with(|| session.account.charge(MemoryKind::Transaction));
                 }
                 let changes = action
                     .changes(session, rows, cancel)

@@ -10,6 +10,7 @@ use crate::frontend::Frontend;
 use crate::read_consistency::Access;
 use crate::session::Session;
 use eddyline_env::{clock, random, spawn};
+use eddyline_ledger::MemoryKind;
 use eddyline_protocol::ErrorRecord;
 use eddyline_protocol::advisory::AdvisoryChange;
 use eddyline_protocol::catalog::CatalogChange;
@@ -107,7 +108,7 @@ impl CommitRequest {
                 ))
                 .with_hint("Use smaller transactions.")
         };
-        let mut memory = session.account.charge();
+        let mut memory = session.account.charge(MemoryKind::Transaction);
         for (table, changes) in &mut self.rows {
             let Some(spilled) = self.spilled.remove(table) else { continue };
             let mut parts = spilled.into_parts(1);

@@ -2,6 +2,7 @@
 
 use super::Binder;
 use eddyline_protocol::catalog::secret_name;
+use eddyline_protocol::model_cap::{CAP_CONNECTION, CAP_PREFIX};
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
@@ -52,4 +53,39 @@ pub fn with_connection(
         }
     }
     Ok(options)
+}
+
+/// Refuses the options of a model call that would evade the caps of its connection. Returns the
+/// option that names the connection, if it has caps.
+pub fn check_caps(
+    binder: &Binder<'_>,
+    given: &BTreeMap<String, String>,
+) -> Result<Option<(String, String)>> {
+    /// They decide what a request costs.
+    const PRICED: [&str; 4] = ["model", "max_tokens", "max_completion_tokens", "batch_size"];
+    let is_cap = |option: &&String| option.starts_with(CAP_PREFIX);
+    let denied = |option: &str, hint: String| {
+        let message = format!("permission denied to set {option}");
+        Error::user(SqlState::INSUFFICIENT_PRIVILEGE, message).with_hint(hint)
+    };
+    if let Some(option) = given.keys().find(is_cap) {
+        return Err(denied(option, "Only a connection has caps.".into()));
+    }
+    let (catalog, user) = (binder.context.catalog, binder.context.user);
+    let found =
+        given.get("connection").and_then(|name| Some((name, catalog.connections.get(name)?)));
+    let Some((name, connection)) =
+        found.filter(|(_, of)| of.options.keys().any(|key| is_cap(&key)))
+    else {
+        return Ok(None);
+    };
+    let is_changed = |option: &&str| {
+        given.get(*option).zip(connection.options.get(*option)).is_some_and(|(new, old)| new != old)
+    };
+    match PRICED.into_iter().find(is_changed) {
+        Some(option) if !catalog.owns(user, &PrivilegeObject::Connection(name.clone())) => {
+            Err(denied(option, format!("Connection {name} has caps, so only its owner may.")))
+        }
+        _ => Ok(Some((CAP_CONNECTION.to_owned(), name.clone()))),
+    }
 }

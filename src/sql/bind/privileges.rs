@@ -93,7 +93,17 @@ pub fn check(binder: &Binder<'_>, bound: &BoundStatement) -> Result<()> {
     if binder.is_superuser() {
         return Ok(());
     }
+    let is_dropped = !binder.context.catalog.roles.contains_key(binder.context.user);
     match bound {
+        // What it creates would belong to the next role of its name.
+        BoundStatement::CreateRelation(_)
+        | BoundStatement::Ddl(_)
+        | BoundStatement::SetSecret { .. }
+            if is_dropped =>
+        {
+            let message = format!("permission denied: \"{}\" is no role", binder.context.user);
+            Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, message))
+        }
         BoundStatement::CreateRelation(create) => check_create(binder, create),
         BoundStatement::Ddl(ddl) => {
             ddl.steps.iter().try_for_each(|step| check_step(binder, step, ddl))
@@ -240,6 +250,7 @@ fn check_change(binder: &Binder<'_>, change: &CatalogChange) -> Result<()> {
         | CatalogChange::SetFaults(_)
         | CatalogChange::Advisory(_)
         | CatalogChange::Store(_)
+        | CatalogChange::Spend(_)
         | CatalogChange::ExpirePredecessors(_)
         | CatalogChange::Drop(_)
         | CatalogChange::Expect { .. }
@@ -294,7 +305,8 @@ fn check_change(binder: &Binder<'_>, change: &CatalogChange) -> Result<()> {
         }
         CatalogChange::SetOwner { object, owner } => {
             binder.check_owner(object)?;
-            check_member(binder, owner)
+            check_member(binder, owner)?;
+            check_new_owner(binder, object, owner)
         }
         CatalogChange::GrantDefault { on, .. } => {
             on.iter().try_for_each(|later| check_member(binder, &later.owner))
@@ -307,6 +319,30 @@ fn check_change(binder: &Binder<'_>, change: &CatalogChange) -> Result<()> {
         },
         CatalogChange::CreateToken(_, token) => check_member(binder, &token.user),
     }
+}
+
+/// A change of owner must not do what the new owner could not do by creating the object. For a
+/// schema, PostgreSQL asks that of the current user.
+fn check_new_owner(binder: &Binder<'_>, object: &PrivilegeObject, owner: &str) -> Result<()> {
+    let catalog = binder.context.catalog;
+    let (creator, place) = match object {
+        _ if catalog.owner_of(object) == Some(owner) => return Ok(()),
+        PrivilegeObject::Relation(id) => match catalog.relations.get(id) {
+            Some(relation) if !relation.is_temporary() => {
+                (owner, PrivilegeObject::Schema(relation.schema_name.clone()))
+            }
+            _ => return Ok(()),
+        },
+        PrivilegeObject::Schema(_) => (binder.context.user, binder.database()),
+        PrivilegeObject::Secret(_) | PrivilegeObject::Connection(_) => (owner, binder.database()),
+        PrivilegeObject::Database | PrivilegeObject::CreatedDatabase(_) => return Ok(()),
+    };
+    if catalog.has_privilege(creator, Privilege::Create, &place) {
+        return Ok(());
+    }
+    let (what, _) = binder.shown_object(&place);
+    Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, format!("permission denied for {what}"))
+        .with_detail(format!("Role {creator} needs the CREATE privilege.")))
 }
 
 fn check_member(binder: &Binder<'_>, role: &str) -> Result<()> {

@@ -2,8 +2,10 @@
 
 use super::Binder;
 use crate::parse::{StatementTree, parse};
-use eddyline_expr::registry;
+use arrow::datatypes::DataType;
+use eddyline_expr::{functions, registry};
 use eddyline_protocol::Relation;
+use eddyline_protocol::catalog::DEFAULT_SCHEMA;
 use eddyline_protocol::function::FunctionDef;
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_types::{Error, Result, SqlState};
@@ -14,10 +16,9 @@ pub fn invalid_definition(message: impl Into<String>) -> Error {
     Error::user(SqlState::INVALID_FUNCTION_DEFINITION, message)
 }
 
-/// Whether a user's function of this name comes before the built-in one.
+/// Whether a user's function of this name can come before the built-in one.
 pub fn yields_to_users(name: &str) -> bool {
-    eddyline_expr::functions::extensions::has_function(name)
-        || eddyline_expr::functions::is_text_search_function(name)
+    functions::extensions::has_function(name) || functions::is_text_search_function(name)
 }
 
 /// Whether a name without a schema means a built-in function on every search path.
@@ -60,6 +61,26 @@ impl Binder<'_> {
         schemas.into_iter().flat_map(move |s| named().filter(move |(r, _)| r.schema_name == s))
     }
 
+    /// [`FunctionDef::needs_schema`] of a new function. As in PostgreSQL, a function of `pg_catalog`
+    /// wins over one with its argument types. And `public` is on every search path, where nobody
+    /// expects an ordinary role's function under the name of a built-in one.
+    pub fn needs_schema(&self, function: &FunctionDef, schema: &str) -> bool {
+        let name = function.name.as_str();
+        let builtin = functions::find(name).filter(|_| functions::is_text_search_function(name));
+        let types = Vec::from_iter(function.arguments.iter().map(|of| of.data_type.clone()));
+        // The binder supplies a missing text search configuration.
+        let with_config = [&[DataType::Utf8], &types[..]].concat();
+        let is_duplicate = builtin.as_ref().is_some_and(|builtin| {
+            [types, with_config]
+                .iter()
+                .any(|types| matches!(functions::resolve_call(builtin, types), Some(Ok(_))))
+        });
+        is_duplicate
+            || (builtin.is_some() || functions::extensions::has_function(name))
+                && schema == DEFAULT_SCHEMA
+                && !self.context.catalog.is_superuser(self.context.user)
+    }
+
     /// A script of pg_dump has no search path, and expects that no body is bound. There, names mean
     /// what they do in the function's schema.
     pub fn resolvable(&self, function: &FunctionDef, schema: &str) -> FunctionDef {
@@ -80,7 +101,8 @@ impl Binder<'_> {
         let Ok(qualified) = self.qualified(name) else { return Ok(None) };
         let mut fitting = self
             .functions(qualified.schema.as_deref(), &qualified.name)
-            .filter(|(_, f)| f.takes(arguments));
+            .filter(|(_, f)| f.takes(arguments))
+            .filter(|(_, f)| qualified.schema.is_some() || !f.needs_schema);
         let Some((relation, function)) = fitting.next() else { return Ok(None) };
         let name = &qualified.name;
         let is_builtin = self.scalar_function(name).is_some()

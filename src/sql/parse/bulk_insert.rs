@@ -114,7 +114,10 @@ impl BulkInsertTree {
     }
 }
 
-fn single(mut statements: Vec<ParsedStatement>, of: &ParsedStatement) -> Result<ParsedStatement> {
+pub(super) fn single(
+    mut statements: Vec<ParsedStatement>,
+    of: &ParsedStatement,
+) -> Result<ParsedStatement> {
     let one = statements.pop().ok_or_else(|| Error::internal("an empty INSERT"))?;
     Ok(ParsedStatement { offset: of.offset, positions: of.positions.clone(), ..one })
 }
@@ -122,21 +125,8 @@ fn single(mut statements: Vec<ParsedStatement>, of: &ParsedStatement) -> Result<
 /// Parses a text that is one long INSERT of constants. `None` for anything else, including invalid
 /// syntax.
 pub(super) fn long_insert(text: &str) -> Option<ParsedStatement> {
-    let is_insert =
-        text.len() >= LONG && text.trim_start().get(..6)?.eq_ignore_ascii_case("insert");
-    let first = if is_insert { first_row(text)? } else { return None };
-    // The part before the rows uses the normal parser.
-    let head = parse_statements(&format!("{}(NULL)", &text[..first])).ok()?.pop()?;
-    let StatementTree::Sql(statement) = head.tree else { return None };
-    let ast::Statement::Insert(insert) = *statement else { return None };
-    let ast::TableObject::TableName(name) = insert.table else { return None };
-    let query = insert.source.as_ref()?;
-    if !matches!(query.body.as_ref(), SetExpr::Values(_))
-        || query.with.is_some()
-        || insert.table_alias.is_some()
-    {
-        return None;
-    }
+    let first = first_row(text)?;
+    let (name, insert) = insert_head(&format!("{}(NULL)", &text[..first]))?;
     let (rows, end) = ValuesScanner { text, at: first }.rows()?;
     let rest = text[end..].trim_start();
     if !rest.strip_prefix(';').unwrap_or(rest).trim().is_empty() {
@@ -156,8 +146,25 @@ pub(super) fn long_insert(text: &str) -> Option<ParsedStatement> {
     })
 }
 
-/// The offset after the first VALUES outside parentheses and quoted names.
-fn first_row(text: &str) -> Option<usize> {
+/// Parses an INSERT up to its first row with the normal parser.
+pub(super) fn insert_head(text: &str) -> Option<(ObjectName, ast::Insert)> {
+    let StatementTree::Sql(statement) = parse_statements(text).ok()?.pop()?.tree else {
+        return None;
+    };
+    let ast::Statement::Insert(insert) = *statement else { return None };
+    let ast::TableObject::TableName(name) = insert.table.clone() else { return None };
+    let query = insert.source.as_ref()?;
+    let is_plain = matches!(query.body.as_ref(), SetExpr::Values(_))
+        && query.with.is_none()
+        && insert.table_alias.is_none();
+    is_plain.then_some((name, insert))
+}
+
+/// In a long INSERT, the offset after the first VALUES outside parentheses and quoted names.
+pub(super) fn first_row(text: &str) -> Option<usize> {
+    if text.len() < LONG || !text.trim_start().get(..6)?.eq_ignore_ascii_case("insert") {
+        return None;
+    }
     let bytes = text.as_bytes();
     let (mut at, mut depth) = (0, 0);
     while at < bytes.len() {

@@ -32,6 +32,7 @@ pub mod nested_types;
 mod nesting_tests;
 mod objects;
 mod options;
+mod parameter_insert;
 mod privileges;
 mod roles;
 mod sequences;
@@ -67,6 +68,7 @@ pub use limits::{
 };
 pub(crate) use limits::{check_depth, too_deep};
 pub use objects::ObjectTree;
+pub(crate) use parameter_insert::ParameterInsertTree;
 pub use privileges::{GrantTargets, PrivilegeTree};
 pub use roles::{RoleClauses, RoleTree};
 pub use sequences::{SequenceColumn, SequenceOptions};
@@ -172,6 +174,8 @@ pub enum StatementTree {
     Copy(Box<create::CopyTree>),
     /// A long INSERT of constants.
     Rows(Box<BulkInsertTree>),
+    /// A long INSERT of parameters.
+    ParameterRows(Box<ParameterInsertTree>),
 }
 
 impl StatementTree {
@@ -225,7 +229,7 @@ pub fn parse_within(
             format!("a statement may have at most {MAX_TEXT} bytes"),
         ));
     }
-    match bulk_insert::long_insert(text) {
+    match bulk_insert::long_insert(text).or_else(|| parameter_insert::long_insert(text)) {
         Some(insert) => Ok(vec![insert]),
         None => {
             room(weight::of_text(text))?;

@@ -45,6 +45,7 @@ pub enum GrantTargets {
     Schemas(Vec<String>),
     Secrets(Vec<String>),
     Connections(Vec<String>),
+    /// None: CURRENT_CATALOG.
     Databases(Vec<String>),
 }
 
@@ -226,6 +227,9 @@ fn parse_named(c: &mut TokenCursor<'_>) -> Result<GrantTargets> {
             .ok_or_else(|| c.syntax_error())?;
         c.expect_words(&["in", "schema"])?;
         return Ok(GrantTargets::AllIn(kinds, words(c)?));
+    }
+    if c.eat_words(&["database", "current_catalog"]) {
+        return Ok(GrantTargets::Databases(Vec::new()));
     }
     for (word, of) in [
         ("schema", GrantTargets::Schemas as fn(Vec<String>) -> GrantTargets),

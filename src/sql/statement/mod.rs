@@ -273,7 +273,13 @@ pub enum BoundStatement {
     /// `COPY table FROM STDIN`: rows follow over the connection.
     CopyIn(Box<CopyIn>),
     /// A long INSERT of constants: all its rows, a column for each that is given.
-    InsertRows { into: Box<CopyIn>, rows: RecordBatch },
+    InsertRows {
+        into: Box<CopyIn>,
+        rows: RecordBatch,
+        /// If there are any, they are the rows' cells. Each has its type, and the one that it is cast
+        /// to before it is assigned.
+        parameters: Vec<(DataType, DataType)>,
+    },
     /// `COPY (query) TO STDOUT`.
     CopyOut { query: Box<SelectQuery>, options: CopyOptions, file: Option<String> },
     /// EXPLAIN: the answer, one line each, in a column `QUERY PLAN`; `json`: as one value, for

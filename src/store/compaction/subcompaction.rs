@@ -243,6 +243,7 @@ impl CompactionJob {
             reverse: false,
             keys: true,
             batch_rows: MERGE_ROWS,
+            batch_bytes: crate::merge::BATCH_BYTES,
             slice_rows: 1 << 16,
             epoch,
             history: merge.history,

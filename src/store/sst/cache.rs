@@ -7,7 +7,7 @@ use foyer_common::properties::Hint;
 use foyer_memory::{Cache as Foyer, CacheBuilder, CacheProperties};
 use metrics::{Counter, counter};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// A process-local file ID, which is never reused, and an offset in the file.
 pub(crate) type CacheKey = (u64, u64);
@@ -25,6 +25,8 @@ enum BlockCacheEntry {
 pub(crate) struct BlockCache {
     foyer: Foyer<CacheKey, BlockCacheEntry>,
     counters: Arc<CacheCounters>,
+    /// As last set. The cache itself keeps reporting its first capacity.
+    size: Arc<AtomicUsize>,
 }
 
 struct CacheCounters {
@@ -55,7 +57,7 @@ impl BlockCache {
             section_misses: lookups("meta", "miss"),
             block_lookups: Default::default(),
         };
-        BlockCache { foyer, counters: Arc::new(counters) }
+        BlockCache { foyer, counters: Arc::new(counters), size: Arc::new(bytes.into()) }
     }
 
     pub(crate) fn block(&self, key: CacheKey) -> Option<Arc<SortedBlock>> {
@@ -128,6 +130,14 @@ impl BlockCache {
 
     pub(crate) fn capacity_bytes(&self) -> usize {
         self.foyer.capacity()
+    }
+
+    pub(crate) fn resize(&self, bytes: usize) {
+        if self.size.swap(bytes, Ordering::Relaxed) != bytes
+            && let Err(error) = self.foyer.resize(bytes)
+        {
+            tracing::warn!(%error, "could not resize the block cache");
+        }
     }
 
     pub(crate) fn usage_bytes(&self) -> usize {

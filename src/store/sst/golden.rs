@@ -171,6 +171,7 @@ async fn values_at(
         reverse,
         keys: true,
         batch_rows: 2,
+        batch_bytes: usize::MAX,
         slice_rows: 2,
         epoch: visible,
         history: None,

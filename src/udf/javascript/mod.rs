@@ -4,13 +4,16 @@
 //! `prelude.js` makes one callable of each kind of function, and `values` converts arguments and
 //! results.
 
+mod allocator_unsafe;
 mod values;
 
 use crate::runtime::{self, Batch, BatchOutcome, CallProgress, FailurePolicy, FunctionRuntime};
 use crate::wire;
+use allocator_unsafe::{EngineMemory, LedgerAllocator};
 use arrow::array::ArrayRef;
 use async_trait::async_trait;
 use eddyline_env::clock;
+use eddyline_ledger::MemoryReservation;
 use eddyline_protocol::function::Routine;
 use eddyline_types::{Error, Result};
 use parking_lot::Mutex;
@@ -74,10 +77,12 @@ pub(crate) struct JavaScriptThread {
     routine: Arc<Routine>,
     requests: mpsc::Sender<ScriptRequest>,
     control: Arc<ScriptControl>,
+    memory: Arc<EngineMemory>,
+    is_evicted: bool,
 }
 
 impl JavaScriptThread {
-    pub async fn start(routine: &Arc<Routine>) -> Result<Self> {
+    pub async fn start(routine: &Arc<Routine>, memory: MemoryReservation) -> Result<Self> {
         let deadline = clock::now() + GRACE;
         while has_abandoned_threads(routine) {
             if clock::now() > deadline {
@@ -89,20 +94,33 @@ impl JavaScriptThread {
             clock::sleep(WATCH_INTERVAL / 20).await;
         }
         let ((requests, received), (loaded, reply)) = (mpsc::channel(), oneshot::channel());
-        let thread =
-            JavaScriptThread { routine: routine.clone(), requests, control: Arc::default() };
+        let memory = Arc::new(EngineMemory {
+            reservation: Mutex::new(Some(memory)),
+            refusal: Mutex::default(),
+        });
+        let allocator = LedgerAllocator::new(memory.clone());
+        let thread = JavaScriptThread {
+            routine: routine.clone(),
+            requests,
+            control: Arc::default(),
+            memory,
+            is_evicted: false,
+        };
         let (own, control) = (routine.clone(), thread.control.clone());
         let started =
             eddyline_env::spawn::thread_with_stack("javascript", THREAD_STACK_BYTES, move || {
-                run(&own, &control, loaded, &received)
+                run(&own, &control, allocator, loaded, &received)
             });
         started.map_err(|error| runtime::unavailable(routine, &format!("no thread: {error}")))?;
-        thread
-            .wait(reply, &CallProgress::default())
-            .await
-            .and_then(|loaded| loaded)
-            .map_err(|error| runtime::while_loading(&error))?;
+        let loaded = thread.wait(reply, &CallProgress::default()).await.and_then(|loaded| loaded);
+        thread.check_memory()?;
+        loaded.map_err(|error| runtime::while_loading(&error))?;
         Ok(thread)
+    }
+
+    /// A lack of memory in the process is no fault of a row or of the function.
+    fn check_memory(&self) -> Result<()> {
+        self.memory.refusal.lock().clone().map_or(Ok(()), Err)
     }
 
     async fn wait<T>(&self, mut reply: oneshot::Receiver<T>, progress: &CallProgress) -> Result<T> {
@@ -124,6 +142,10 @@ impl JavaScriptThread {
 
 impl Drop for JavaScriptThread {
     fn drop(&mut self) {
+        // Its thread only frees its memory, which others are waiting for.
+        if self.is_evicted {
+            return;
+        }
         // One that does not stop then gets only idle time.
         if let Some(thread) =
             self.control.thread.get().filter(|_| Arc::strong_count(&self.control) > 1)
@@ -148,9 +170,18 @@ impl FunctionRuntime for JavaScriptThread {
         self.requests
             .send(request)
             .map_err(|_| runtime::unavailable(&self.routine, "its thread has ended"))?;
-        self.wait(received, batch.progress)
-            .await
-            .unwrap_or_else(|error| Ok(BatchOutcome::Stopped(error)))
+        let outcome = self.wait(received, batch.progress).await;
+        self.check_memory()?;
+        outcome.unwrap_or_else(|error| Ok(BatchOutcome::Stopped(error)))
+    }
+
+    fn reserved_bytes(&self) -> usize {
+        self.memory.reservation.lock().as_ref().map_or(0, MemoryReservation::bytes)
+    }
+
+    fn release_memory(&mut self) {
+        *self.memory.reservation.lock() = None;
+        self.is_evicted = true;
     }
 }
 
@@ -158,8 +189,10 @@ impl FunctionRuntime for JavaScriptThread {
 fn engine(
     routine: &Routine,
     control: &Arc<ScriptControl>,
+    allocator: LedgerAllocator,
 ) -> rquickjs::Result<(Context, Rc<Cell<bool>>)> {
-    let (engine, is_interrupted) = (Runtime::new()?, Rc::new(Cell::new(false)));
+    let engine = Runtime::new_with_alloc(allocator)?;
+    let is_interrupted = Rc::new(Cell::new(false));
     engine.set_memory_limit(routine.definition.memory_bytes as usize);
     engine.set_max_stack_size(SCRIPT_STACK_BYTES);
     let (control, flag, timeout) = (control.clone(), is_interrupted.clone(), routine.timeout());
@@ -182,6 +215,7 @@ fn engine(
 fn run(
     routine: &Routine,
     control: &Arc<ScriptControl>,
+    allocator: LedgerAllocator,
     loaded: oneshot::Sender<Result<()>>,
     requests: &mpsc::Receiver<ScriptRequest>,
 ) {
@@ -189,7 +223,7 @@ fn run(
         .ok()
         .and_then(|path| Pid::from_raw(path.file_name()?.to_str()?.parse().ok()?));
     thread.into_iter().for_each(|thread| _ = control.thread.set(thread));
-    let Ok((context, is_interrupted)) = engine(routine, control) else {
+    let Ok((context, is_interrupted)) = engine(routine, control, allocator) else {
         return drop(loaded.send(Err(runtime::memory_limit(routine))));
     };
     context.with(|ctx| {

@@ -165,6 +165,7 @@ const CHANGES: &[(&str, &str, Rule)] = &[
     ("ExpirePredecessors", "", Internal),
     ("Advisory", "", Internal),
     ("Store", "", Internal),
+    ("Spend", "", Internal),
     (
         "SetBackfillRateLimit",
         "ALTER MATERIALIZED VIEW private.copy SET backfill_rate_limit = 1",

@@ -62,6 +62,7 @@ impl<'h> SimulatedClient<'h> {
         let session = frontend.open(SessionOptions {
             protocol: ClientProtocol::Postgres,
             user,
+            proof: Default::default(),
             database,
             peer,
             settings: vec![],

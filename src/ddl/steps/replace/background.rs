@@ -176,6 +176,7 @@ async fn swap_in(frontend: &Frontend, new: &Relation, pending: PendingReplacemen
     let mut session = frontend.open(SessionOptions {
         protocol: ClientProtocol::Http,
         user: ROOT.into(),
+        proof: Default::default(),
         database: split_schema(&new.schema_name).0.into(),
         peer: "background".into(),
         settings: settings.map(|(name, value)| (name.to_owned(), value.to_string())).into(),

@@ -252,6 +252,9 @@ impl<'a> ReplacementPlanner<'a> {
                 .map_err(|error| dependents::incompatible(old, &error))?,
         };
         let new = &mut create.relation;
+        if let Some((new, old)) = new.function_mut().zip(old.function()) {
+            new.needs_schema = old.needs_schema;
+        }
         (new.schema_name, new.name, new.owner) =
             (old.schema_name.clone(), old.name.clone(), old.owner.clone());
         new.subscription_mut()

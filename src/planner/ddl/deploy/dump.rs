@@ -10,7 +10,7 @@ use eddyline_protocol::privileges::{
 use eddyline_protocol::role::ROOT;
 use eddyline_protocol::{Catalog, Relation};
 use eddyline_sql::bind::stored_names::edited;
-use eddyline_sql::redaction::{mentions_models, redacted_with};
+use eddyline_sql::redaction::{mentions_credentials, mentions_models, redacted_with};
 use eddyline_types::Result;
 use eddyline_types::identifier::quote_ident;
 use std::collections::BTreeSet;
@@ -109,30 +109,37 @@ impl DumpWriter<'_> {
         }
     }
 
-    /// Puts a variable for each constant with the key of a model.
-    fn without_api_keys(&mut self, object: &ObjectDefinition) -> String {
-        let prefix = if object.kind == "function" { "CREATE " } else { "" };
-        let text = format!("{prefix}{}", object.body);
+    /// Puts a variable for each constant with a credential.
+    fn without_credentials(
+        &mut self,
+        object: &ObjectDefinition,
+        prefix: &str,
+        text: &str,
+    ) -> String {
+        if !mentions_credentials(text) {
+            return text.to_owned();
+        }
+        let text = format!("{prefix}{text}");
         let redacted = redacted_with(&text, true);
         let hidden = tokens(&redacted)
             .into_iter()
             .zip(tokens(&text))
             .filter(|((shown, _), (stored, _))| shown != stored);
-        let edits = hidden.map(|((_, bytes), _)| (bytes, self.variable(object, "model"))).collect();
+        let name = if mentions_models(&text) { "model" } else { "url" };
+        let edits = hidden.map(|((_, bytes), _)| (bytes, self.variable(object, name))).collect();
         edited(&redacted, edits).unwrap_or_else(|| redacted.into_owned()).split_off(prefix.len())
     }
 
     fn add(&mut self, mut object: ObjectDefinition, id: &PrivilegeObject) {
-        if mentions_models(&object.body) {
-            object.body = self.without_api_keys(&object);
+        let prefix = if object.kind == "function" { "CREATE " } else { "" };
+        object.body = self.without_credentials(&object, prefix, &object.body);
+        let mut columns = std::mem::take(&mut object.columns);
+        let mut constraints = std::mem::take(&mut object.constraints);
+        let clauses = columns.iter_mut().flat_map(|of| [&mut of.default, &mut of.generation]);
+        for text in clauses.chain(constraints.values_mut()) {
+            *text = self.without_credentials(&object, "", text);
         }
-        for text in object
-            .columns
-            .iter_mut()
-            .flat_map(|column| [&mut column.default, &mut column.generation])
-        {
-            *text = redacted_with(text, false).into_owned();
-        }
+        (object.columns, object.constraints) = (columns, constraints);
         let mut value = |name: &str, value: &str| {
             if is_credential(name, value) {
                 self.variable(&object, name)
@@ -196,6 +203,10 @@ impl DefinitionReader<'_> {
                 && !name.starts_with(TEMPORARY)
                 && may_use(&PrivilegeObject::Schema((*name).into()))
         });
+        let database = catalog.database_object(self.database);
+        if let Some(acl) = catalog.grants.get(&database).filter(|_| catalog.owns(user, &database)) {
+            writer.grants("", "DATABASE current_catalog", acl, true);
+        }
         for name in &schemas {
             let reference = format!("SCHEMA {}", quote_ident(name));
             writer

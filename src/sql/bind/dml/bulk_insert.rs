@@ -1,11 +1,13 @@
-//! Binds a long INSERT of constants directly to a record batch.
+//! Binds a long INSERT of constants or parameters directly to a record batch.
 
 use super::{copy, numbering};
 use crate::bind::{Binder, dml, privileges};
-use crate::parse::{BulkInsertTree, StatementTree};
+use crate::parse::{BulkInsertTree, ParameterInsertTree, StatementTree};
 use crate::statement::{BoundStatement, CopyOptions, ParsedStatement};
 use arrow::array::{RecordBatch, RecordBatchOptions};
-use arrow::datatypes::{Field, Schema};
+use arrow::datatypes::{DataType, Field, Schema};
+use eddyline_protocol::ColumnDef;
+use eddyline_types::sql_types::NUMERIC;
 use eddyline_types::{Error, Result};
 use std::sync::Arc;
 
@@ -42,21 +44,66 @@ pub fn bind_rows(binder: &Binder<'_>, tree: &BulkInsertTree) -> Result<BoundStat
     Ok(BoundStatement::InsertRows {
         into: Box::new(copy::rows_into(binder, &relation, targets, CopyOptions::default())?),
         rows,
+        parameters: Vec::new(),
+    })
+}
+
+/// The planner checks the first row and infers its types. All rows go to the planner if a value
+/// would need more than a conversion between numbers.
+pub fn bind_parameter_rows(
+    binder: &Binder<'_>,
+    tree: &ParameterInsertTree,
+) -> Result<BoundStatement> {
+    let planned = || bind_planned(binder, &tree.planned(binder.parsed)?, &binder.types);
+    let inferred = match bind_planned(binder, &tree.first(binder.parsed)?, &[]) {
+        Ok(BoundStatement::Dml(first)) => first.parameters.clone(),
+        Err(error) if binder.types.iter().all(Option::is_none) => return Err(error),
+        _ => return planned(),
+    };
+    let relation = binder.target(&tree.name, "insert into")?;
+    let (_, mut targets) = dml::insert_targets(binder, &relation, &tree.columns)?;
+    targets.truncate(tree.width);
+    let columns = Vec::from_iter(targets.iter().map(|target| &relation.columns[*target]));
+    let parameters = Vec::from_iter((0..tree.rows * tree.width).map(|at| {
+        let inferred = inferred[at % tree.width].clone();
+        (binder.types.get(at).cloned().flatten().unwrap_or_else(|| inferred.clone()), inferred)
+    }));
+    let is_number = |of: &DataType| of.is_numeric() || *of == NUMERIC;
+    let converts = |from: &DataType, to: &DataType| from == to || is_number(from) && is_number(to);
+    let is_plain = |(column, inferred): (&&ColumnDef, &DataType)| {
+        converts(inferred, &column.ty.data_type) && column.ty.interval_fields().is_none()
+    };
+    if binder.types.len() > parameters.len()
+        || !columns.iter().zip(&inferred).all(is_plain)
+        || !parameters.iter().all(|(given, inferred)| converts(given, inferred))
+    {
+        return planned();
+    }
+    let fields = columns.iter().map(|of| Field::new(&of.name, of.ty.data_type.clone(), true));
+    Ok(BoundStatement::InsertRows {
+        rows: RecordBatch::new_empty(Arc::new(Schema::new(Vec::from_iter(fields)))),
+        into: Box::new(copy::rows_into(binder, &relation, targets, CopyOptions::default())?),
+        parameters,
     })
 }
 
 /// Falls back to the planner. The suspect row is planned alone first, so that an error does not
 /// cost planning all rows.
 fn planned(binder: &Binder<'_>, tree: &BulkInsertTree, row: usize) -> Result<BoundStatement> {
-    let bind = |parsed: &ParsedStatement| {
-        let StatementTree::Sql(insert) = &parsed.tree else {
-            return Err(Error::internal("an INSERT was expected"));
-        };
-        let binder = Binder::new(parsed, &binder.context, &binder.types, false);
-        let bound = super::bind_modifying(&binder, insert)?;
-        privileges::check(&binder, &bound)?;
-        Ok(bound)
+    bind_planned(binder, &tree.one(binder.parsed, row)?, &binder.types)?;
+    bind_planned(binder, &tree.planned(binder.parsed)?, &binder.types)
+}
+
+fn bind_planned(
+    binder: &Binder<'_>,
+    parsed: &ParsedStatement,
+    types: &[Option<DataType>],
+) -> Result<BoundStatement> {
+    let StatementTree::Sql(insert) = &parsed.tree else {
+        return Err(Error::internal("an INSERT was expected"));
     };
-    bind(&tree.one(binder.parsed, row)?)?;
-    bind(&tree.planned(binder.parsed)?)
+    let binder = Binder::new(parsed, &binder.context, types, false);
+    let bound = super::bind_modifying(&binder, insert)?;
+    privileges::check(&binder, &bound)?;
+    Ok(bound)
 }

@@ -12,7 +12,7 @@ use super::calls::types_of;
 use super::literals::parameter;
 use super::value::{internal, null};
 use super::{TypedExpr, constant};
-use crate::bind::connections::with_connection;
+use crate::bind::connections::{check_caps, with_connection};
 use crate::bind::query::QueryBinder;
 use crate::statement::QueryEmbedding;
 use arrow::datatypes::DataType;
@@ -98,7 +98,9 @@ impl QueryBinder<'_> {
             )
             .with_hint("Use a connection."));
         }
-        endpoint.options = with_connection(self.binder, &endpoint.options)?;
+        let given = std::mem::take(&mut endpoint.options);
+        endpoint.options = with_connection(self.binder, &given)?;
+        endpoint.options.extend(check_caps(self.binder, &given)?);
         context.system.check_endpoint(&endpoint)?;
         let mut object = ObjectBuilder::default();
         endpoint

@@ -213,6 +213,9 @@ impl Mention {
         match (&self.schema, self.kind) {
             (Some(schema), _) => find(schema),
             (None, ReferenceKind::Function(_)) if user_functions::is_reserved(&self.name) => None,
+            (None, ReferenceKind::Function(_)) => path.iter().find_map(|schema| {
+                find(schema).filter(|of| of.function().is_some_and(|f| !f.needs_schema))
+            }),
             (None, ReferenceKind::Relation) => {
                 path.iter().find_map(|schema| find(schema)).or_else(|| find(DEFAULT_SCHEMA))
             }

@@ -4,14 +4,14 @@
 //! or what follows the name of a secret or a role. The work is done on tokens, so it also covers a
 //! statement that is cut off, and a definition that an earlier release damaged.
 
-use crate::bind::expr::embeddings::{as_call, endpoint_of};
+mod objects;
+
+pub use objects::{redacted_catalog, redacted_definition, redacted_plan};
+
 use crate::parse::{ObjectTree, SqlWords, StatementTree, TextPositions, parse};
-use datafusion::common::tree_node::Transformed;
-use datafusion::logical_expr::{Expr, LogicalPlan, lit};
 use eddyline_expr::functions::{CHAT, EMBEDDING};
-use eddyline_expr::walk::{WalkPlan, WalkTree};
+use eddyline_protocol::RelationKind;
 use eddyline_protocol::connector::options::{self, OptionType, REDACTED};
-use eddyline_protocol::{Catalog, Relation, RelationKind, StoredExpr};
 use eddyline_types::json::{self, Json, JsonKind};
 use sqlparser::dialect::PostgreSqlDialect;
 use sqlparser::tokenizer::{Token, Tokenizer, Whitespace};
@@ -25,6 +25,18 @@ const MAX_SHOWN: usize = 64 << 10;
 
 /// The functions whose first argument has the options of an endpoint.
 const MODEL_FUNCTIONS: [&str; 2] = [EMBEDDING, CHAT];
+
+/// The parameters of an object store's URL that hold credentials.
+const STORE_CREDENTIALS: [&str; 5] =
+    ["secret_access_key=", "session_token=", "account_key=", "sas_token=", "credential="];
+
+/// Where the value of the first of those begins in a URL, or in a part of one.
+fn store_credential(text: &str) -> Option<usize> {
+    text.match_indices(['?', '&']).find_map(|(at, _)| {
+        let name = STORE_CREDENTIALS.iter().find(|name| text[at + 1..].starts_with(**name))?;
+        Some(at + 1 + name.len())
+    })
+}
 
 /// A token and its bytes.
 struct Lexeme {
@@ -182,13 +194,29 @@ pub fn mentions_models(text: &str) -> bool {
     text.contains("api_") || MODEL_FUNCTIONS.iter().any(has)
 }
 
-/// A cheap test for the URL of a function that reads files.
+/// A cheap test for the URL of a function that reads files. That of an object store may also be an
+/// argument, a default or a constant that reaches such a function elsewhere.
 fn mentions_file_urls(text: &str) -> bool {
     let has = |name: &&str| {
         text.as_bytes().windows(name.len()).any(|word| word.eq_ignore_ascii_case(name.as_bytes()))
     };
-    text.contains("://")
-        && crate::bind::query::files::FILE_FUNCTIONS.iter().chain(&["copy"]).any(has)
+    let mut marks = crate::bind::query::files::FILE_FUNCTIONS.iter().chain(&["copy"]);
+    text.contains("://") && marks.any(has) || store_credential(text).is_some()
+}
+
+/// Whether an expression or a query may hold credentials.
+pub fn mentions_credentials(text: &str) -> bool {
+    mentions_models(text) || mentions_file_urls(text)
+}
+
+/// A constant without the credentials of a store's URL, which may be put together from several.
+fn store_url(text: &str) -> Cow<'_, str> {
+    match (options::redacted("path", text), store_credential(text)) {
+        (Cow::Borrowed(_), Some(at)) if at < text.len() => {
+            format!("{}{REDACTED}", &text[..at]).into()
+        }
+        (shown, _) => shown,
+    }
 }
 
 /// A text, its tokens, and what is to be replaced in it.
@@ -336,6 +364,27 @@ impl<'a> Redaction<'a> {
         }
     }
 
+    /// The URLs of files: in any constant, and in the body of a new function.
+    fn file_urls(&mut self, statement: &[Lexeme], has_bodies: bool) {
+        let is_function =
+            has_bodies && from_noun(statement).is_some_and(|object| object[0].is("function"));
+        let mut is_value = false;
+        for (at, lexeme) in statement.iter().enumerate() {
+            let Some(text) = lexeme.string() else { continue };
+            let shown = if is_function && at > 0 && statement[at - 1].is("as") {
+                redacted_with(text, false)
+            } else if is_value && statement[at - 1].token == Token::StringConcat {
+                REDACTED.into()
+            } else {
+                store_url(text)
+            };
+            is_value = store_credential(text) == Some(text.len());
+            if shown != text {
+                self.hide(std::slice::from_ref(lexeme), &quoted(&shown));
+            }
+        }
+    }
+
     fn model_argument(&mut self, argument: &[Lexeme]) {
         let strings = || {
             argument
@@ -384,11 +433,7 @@ pub fn redacted_with(text: &str, has_bodies: bool) -> Cow<'_, str> {
         redaction.model_calls(statement, has_bodies);
     }
     if mentions_file_urls(text) {
-        for (lexeme, url) in lexemes.iter().filter_map(|lexeme| Some((lexeme, lexeme.string()?))) {
-            if let Cow::Owned(shown) = options::redacted("path", url) {
-                redaction.hide(std::slice::from_ref(lexeme), &quoted(&shown));
-            }
-        }
+        statements(&lexemes).for_each(|statement| redaction.file_urls(statement, has_bodies));
     }
     redaction.finish()
 }
@@ -404,7 +449,7 @@ pub fn without_secrets(text: &str) -> Cow<'_, str> {
     let has_options = verb.is_some_and(|(verb, _)| {
         matches!(verb.as_str(), "create" | "alter" | "explain" | "prepare" | "set" | "apply")
     });
-    if has_options || text.contains(';') || mentions_models(text) || mentions_file_urls(text) {
+    if has_options || text.contains(';') || mentions_credentials(text) {
         redacted_with(beginning(text), true)
     } else {
         Cow::Borrowed(text)
@@ -433,8 +478,7 @@ fn may_hold_credentials(text: &str) -> bool {
         matches!(verb.as_str(), "select" | "insert" | "update" | "delete" | "with" | "values")
     });
     let marks = &marks[..if is_query { 2 } else { marks.len() }];
-    mentions_models(text)
-        || mentions_file_urls(text)
+    mentions_credentials(text)
         || words.any(|word| marks.iter().any(|mark| word.eq_ignore_ascii_case(mark)))
 }
 
@@ -527,103 +571,6 @@ pub fn definition(kind: RelationKind, text: &str) -> String {
     redaction.finish().into_owned()
 }
 
-/// A relation's definition as it may be shown. An earlier release may have stored it with
-/// credentials.
-pub fn redacted_definition(relation: &Relation) -> String {
-    redacted_with(&relation.definition, true).into_owned()
-}
-
-/// The catalog as system tables may show it: without credentials in definitions, queries, functions
-/// and options.
-pub fn redacted_catalog(catalog: &Catalog) -> Catalog {
-    let mut shown = catalog.clone();
-    let may_have_credentials = |relation: &Relation| {
-        relation.spec().is_some()
-            || relation.function().is_some()
-            || mentions_models(&relation.definition)
-    };
-    shown.relations.update_where(may_have_credentials, |relation| {
-        relation.definition = redacted_definition(relation);
-        let redact = |text: &mut String| {
-            if mentions_models(text) {
-                *text = redacted_with(text, false).into_owned();
-            }
-        };
-        relation.query_mut().into_iter().for_each(redact);
-        if let Some(function) = relation.function_mut() {
-            function
-                .arguments
-                .iter_mut()
-                .flat_map(|argument| &mut argument.default)
-                .for_each(redact);
-            redact(&mut function.body);
-        }
-        for column in &mut relation.columns {
-            column
-                .default
-                .iter_mut()
-                .chain(&mut column.generated)
-                .for_each(|expr| redact(&mut expr.text));
-        }
-        let given = relation
-            .spec_mut()
-            .into_iter()
-            .flat_map(|spec| spec.options.iter_mut().chain(&mut spec.encode_options));
-        given.for_each(|(name, value)| *value = options::redacted(name, value).into_owned());
-    });
-    let has_checks = |relation: &Relation| {
-        let domains = relation.columns.iter().flat_map(|column| {
-            std::iter::successors(column.ty.domain.as_ref(), |domain| domain.parent.as_ref())
-        });
-        let mut checks =
-            relation.rules.checks.iter().chain(domains.clone().flat_map(|domain| &domain.checks));
-        checks.any(|check| mentions_models(&check.condition.sql))
-            || domains.flat_map(|domain| &domain.default).any(|text| mentions_models(text))
-    };
-    shown.relations.update_where(has_checks, |relation| {
-        let redact = |expr: &mut StoredExpr| expr.text = redacted_with(expr, false).into_owned();
-        relation.rules.checks.iter_mut().for_each(|check| redact(&mut check.condition.sql));
-        for column in &mut relation.columns {
-            let mut next = column.ty.domain.as_mut();
-            while let Some(domain) = next.map(std::sync::Arc::make_mut) {
-                domain
-                    .checks
-                    .iter_mut()
-                    .map(|check| &mut check.condition.sql)
-                    .chain(&mut domain.default)
-                    .for_each(redact);
-                next = domain.parent.as_mut();
-            }
-        }
-    });
-    for (name, value) in
-        shown.connections.values_mut().flat_map(|connection| &mut connection.options)
-    {
-        *value = options::redacted(name, value).into_owned();
-    }
-    shown
-}
-
-/// A plan as EXPLAIN may show it. A model call has the options of its connection, so only the model
-/// is left of them.
-pub fn redacted_plan(plan: &LogicalPlan) -> Option<LogicalPlan> {
-    let redact = |mut part: Expr| {
-        let model = as_call(&part).map(|_| {
-            endpoint_of(&part).ok().and_then(|mut endpoint| endpoint.options.remove("model"))
-        });
-        let (Some(model), Expr::ScalarFunction(call)) = (model, &mut part) else {
-            return Ok(Transformed::no(part));
-        };
-        let options = call.args.len() - 2;
-        call.args[options] = lit(model.unwrap_or_default());
-        Ok(Transformed::yes(part))
-    };
-    plan.clone()
-        .map_all_up(|node| node.map_own(|expr| expr.map_up(redact)))
-        .ok()
-        .map(|plan| plan.data)
-}
-
 /// The connection that a definition names, and the options that it gives itself. The relation's
 /// other options are the connection's.
 pub fn connection_of(definition: &str) -> Option<(String, BTreeSet<String>)> {
@@ -700,6 +647,10 @@ mod tests {
             "CREATE SINK k FROM t WITH (path = 's3://b/?endpoint=http://u:hush@h')",
             "CREATE SINK k FROM t WITH (\n--password = 'hush',\nhost = 'h')",
             "CREATE SECRET IF NOT EXISTS s WITH (backend = 'meta') AS 'hush'",
+            "CREATE FUNCTION f() RETURNS int AS $$ SELECT 1 FROM read_csv('s3://b?key=hush') $$",
+            "CREATE FUNCTION f(u text DEFAULT 'gcs://b?credential=hush') RETURNS int RETURN 1",
+            "SELECT * FROM load('s3://b/' || 'x.csv?secret_access_key=hush')",
+            "SELECT * FROM load('s3://b/x.csv?secret_access_key=' || 'hush')",
             "SELECT Openai_Embedding(jsonb_build_object('model', 'm', 'api_key', 'hush'), 'a')",
             "CREATE FUNCTION f(t text) RETURNS vector LANGUAGE sql AS $$ SELECT \
              openai_embedding('{\"api_key\": \"hush\"}', t) $$",

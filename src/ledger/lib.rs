@@ -1,0 +1,16 @@
+//! Memory accounting for the whole process.
+//!
+//! [`MemoryPlan`] divides the limit. A consumer takes a [`MemoryReservation`] in the name of its
+//! [`MemoryOwner`], and the [`MemoryLedger`] has the sums. Decision 0051 has the reasons.
+
+mod kind;
+mod ledger;
+mod owner;
+mod plan;
+#[cfg(test)]
+mod tests;
+
+pub use kind::MemoryKind;
+pub use ledger::{EvictableCache, LedgerEntry, MemoryLedger};
+pub use owner::{MemoryOwner, MemoryReservation, OwnerName};
+pub use plan::MemoryPlan;

@@ -1,0 +1,87 @@
+//! Reconciles the ledger with the memory that the process really has, and publishes it.
+//!
+//! Above the limit, plans and idle function engines are evicted and the block cache shrinks. If that
+//! does not help, the largest reader is cancelled.
+
+use super::memory::status_bytes;
+use eddyline_env::clock;
+use eddyline_ledger::{LedgerEntry, MemoryKind, MemoryLedger, OwnerName};
+use eddyline_store::Store;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const INTERVAL: Duration = Duration::from_millis(500);
+/// While the process has more than half of its limit.
+const SHORT_INTERVAL: Duration = Duration::from_millis(50);
+/// The allocator takes this long to return what was freed.
+const RELEASE_TIME: Duration = Duration::from_millis(600);
+/// No reader is cancelled below this. The process needs most of a smaller limit for itself.
+const MIN_CANCEL_BYTES: usize = 256 << 20;
+
+/// Runs until the future is dropped.
+pub(super) async fn watch(store: Store) {
+    let ledger = MemoryLedger::global();
+    let plan = ledger.plan();
+    metrics::gauge!("eddyline_memory_limit_bytes").set(plan.limit() as f64);
+    let owner = ledger.owner(OwnerName::default());
+    let [mut cached, mut buffered] =
+        [MemoryKind::BlockCache, MemoryKind::SharedBuffer].map(|kind| owner.reservation(kind));
+    let (least_cache, most_cache) = plan.block_cache_bytes();
+    let mut series = LedgerSeries::default();
+    let mut exceeded_since = None;
+    loop {
+        cached.record(store.cached_bytes());
+        buffered.record(store.buffered_bytes());
+        series.publish(ledger);
+        // The system can drop the pages of the program's code.
+        let code = status_bytes("RssFile").unwrap_or(0).min(plan.limit() as u64 / 8);
+        let used = (status_bytes("RssAnon").unwrap_or(0) + code) as usize;
+        if used > plan.limit() {
+            ledger.evict(used - plan.limit());
+            store.resize_block_cache(least_cache);
+        } else if used + 2 * most_cache < plan.limit() {
+            store.resize_block_cache(most_cache);
+        }
+        if used <= plan.limit().max(MIN_CANCEL_BYTES) {
+            exceeded_since = None;
+        } else if exceeded_since.get_or_insert_with(clock::now).elapsed() >= RELEASE_TIME {
+            ledger.revoke_largest_reader(plan.large_reader_bytes());
+            exceeded_since = None;
+        }
+        clock::sleep(if used > plan.limit() / 2 { SHORT_INTERVAL } else { INTERVAL }).await;
+    }
+}
+
+/// The gauges of the ledger.
+#[derive(Default)]
+struct LedgerSeries {
+    /// By kind and role. One that has become empty is set to 0 once.
+    bytes: BTreeMap<(MemoryKind, String), usize>,
+    published: Option<clock::Instant>,
+}
+
+impl LedgerSeries {
+    fn publish(&mut self, ledger: &MemoryLedger) {
+        if self.published.is_some_and(|at| at.elapsed() < INTERVAL) {
+            return;
+        }
+        self.published = Some(clock::now());
+        self.bytes.retain(|_, bytes| std::mem::take(bytes) > 0);
+        for LedgerEntry { kind, owner, bytes } in ledger.entries() {
+            *self.bytes.entry((kind, owner.role.unwrap_or_default())).or_default() += bytes;
+        }
+        for ((kind, role), bytes) in &self.bytes {
+            metrics::gauge!("eddyline_memory_reserved_bytes", "kind" => kind.name(), "role" => role.clone())
+                .set(*bytes as f64);
+        }
+        let of_kind = |kind: MemoryKind| {
+            let entries = self.bytes.iter().filter(|((of, _), _)| *of == kind);
+            (kind.name(), entries.map(|(_, bytes)| *bytes as u64).sum())
+        };
+        let parts = [MemoryKind::State, MemoryKind::BlockCache, MemoryKind::SharedBuffer];
+        let process = ("process", status_bytes("VmRSS").unwrap_or(0));
+        for (part, bytes) in parts.map(of_kind).into_iter().chain([process]) {
+            metrics::gauge!("eddyline_memory_bytes", "component" => part).set(bytes as f64);
+        }
+    }
+}

@@ -1,0 +1,186 @@
+"""Every consumer is in the ledger, and the process stays within its limit."""
+
+import json
+
+import psycopg
+import pytest
+
+from harness import Server, state, texts, until
+
+pytestmark = pytest.mark.cluster_full
+
+LIMIT = 512 << 20
+KINDS = "SELECT kind, role, object FROM eddy_catalog.memory WHERE bytes > 100000"
+
+
+def table_function(name, megabytes):
+    return (
+        f"CREATE FUNCTION {name}(x int) RETURNS int LANGUAGE javascript AS $$"
+        f"const table = new Uint8Array({megabytes}e6).fill(1);"
+        f"export function {name}(x) {{ return table[x] }} $$"
+        " WITH (memory_limit = '256MB')"
+    )
+
+
+@pytest.mark.cluster_sample
+def test_the_ledger_shows_kind_role_and_object(secured):
+    secured.run(table_function("f", 5))
+    ann = secured.login("ann")
+    ann.execute("SELECT f(1)")
+    ann.execute("BEGIN")
+    numbers = "SELECT n, count(*) FROM generate_series(1, 300000) n GROUP BY n"
+    ann.execute(f"DECLARE c SCROLL CURSOR FOR {numbers}; FETCH 100000 FROM c")
+    held = set(secured.rows(KINDS))
+    assert held >= {
+        ("function", "root", "f"),
+        ("function", "ann", "f"),
+        ("cursor", "ann", None),
+        ("query", "ann", None),
+    }
+    assert {role for _, role, _ in texts(ann, KINDS)} <= {"ann", None}
+    series = 'eddyline_memory_reserved_bytes{kind="cursor",role="ann"} '
+    until(lambda: series in secured.metrics(), True)
+    ann.close()
+    secured.expect(
+        KINDS, lambda rows: {"cursor", "query"}.isdisjoint(r[0] for r in rows)
+    )
+    until(lambda: f"{series}0\n" in secured.metrics(), True)
+
+
+def test_what_does_not_fit_names_the_holders(tmp_path):
+    server = Server(tmp_path / "server", EDDYLINE_MEMORY_LIMIT="256MiB")
+    code, message = server.refusal(table_function("f", 200))
+    assert code == "53200" and "of 160 MiB" in message
+    server.run(
+        "CREATE FUNCTION g(x int) RETURNS int LANGUAGE javascript AS $$"
+        "const all = []; try { while (x--) all.push(new Uint8Array(1e7)) } catch {}"
+        "return all.length $$ WITH (memory_limit = '256MB')"
+    )
+    # The function would hide the lack of memory, and return a smaller number.
+    code, message = server.refusal("SELECT g(20)")
+    assert code == "53200" and "as function memory by role root for g" in message
+    assert server.rows("SELECT g(5)") == [("5",)]
+
+
+@pytest.mark.full
+def test_function_engines_share_the_limit(limited):
+    for number in range(7):
+        limited.run(table_function(f"f{number}", 240))
+        assert limited.rows(f"SELECT f{number}(1)") == [("1",)]
+    assert limited.rows("SELECT f0(1), 2") == [("1", "2")]
+    print(f"peak: {limited.resident_peak() >> 20} MiB")
+    assert limited.resident_peak() < 1.15 * LIMIT
+
+
+def test_a_lack_of_memory_leaves_the_connection_working(limited):
+    ann = limited.login("ann")
+    wide = "SELECT repeat('x', 100000) FROM generate_series(1, 2000)"
+    ann.execute(f"BEGIN; DECLARE c SCROLL CURSOR FOR {wide}")
+    with pytest.raises(psycopg.errors.OutOfMemory, match="cursor memory by role ann"):
+        ann.execute("MOVE ALL FROM c")
+    ann.execute("ROLLBACK")
+    assert state(ann, "SELECT 1") is None
+
+
+DOCUMENTS = 20000
+
+
+def load(server, first, count):
+    for start in range(first, first + count, 500):
+        server.run(
+            "INSERT INTO docs SELECT n, n % 100, repeat(md5(n::text), 940)"
+            f" FROM generate_series({start}, {start + 499}) n"
+        )
+
+
+@pytest.fixture
+def documents(limited):
+    limited.run("CREATE TABLE docs (id int PRIMARY KEY, owner int, body text)")
+    load(limited, 0, DOCUMENTS)
+    return limited
+
+
+def assert_within_limit(server):
+    print(f"peak: {server.resident_peak() >> 20} MiB")
+    assert server.resident_peak() < 1.15 * LIMIT
+
+
+@pytest.mark.full
+def test_slow_downloads_of_wide_rows(documents):
+    options = {"json": {"sql": "SELECT * FROM docs"}, "stream": True}
+    downloads = [
+        documents.request(
+            "POST", "/v1/sql", "root", headers={"accept": "text/csv"}, **options
+        )
+        for _ in range(20)
+    ]
+    assert {download.status_code for download in downloads} == {200}
+    lines = sum(part.count(b"\n") for part in downloads[0].iter_content(1 << 20))
+    assert lines == DOCUMENTS + 1
+    assert_within_limit(documents)
+
+
+def count_rows(feed, field, expected):
+    count = 0
+    for line in feed:
+        if line.startswith(b"data: "):
+            count += len(json.loads(line[6:]).get(field, []))
+        if count >= expected:
+            break
+    return count
+
+
+@pytest.mark.full
+def test_slow_feeds_of_wide_rows(documents):
+    def follow(start):
+        path = f"/v1/tables/docs/changes?from={start}"
+        return documents.request("GET", path, "root", stream=True).iter_lines(1 << 20)
+
+    snapshots = [follow("snapshot") for _ in range(20)]
+    assert count_rows(snapshots[0], "rows", DOCUMENTS) == DOCUMENTS
+    changes = [follow("now") for _ in range(20)]
+    load(documents, DOCUMENTS, 3000)
+    documents.run("DELETE FROM docs WHERE id < 10000")
+    assert count_rows(changes[0], "changes", 13000) == 13000
+    assert_within_limit(documents)
+
+
+@pytest.mark.full
+def test_a_top_n_of_wide_rows(documents):
+    top = "SELECT id, body FROM docs ORDER BY id DESC LIMIT 10"
+    documents.run(f"CREATE MATERIALIZED VIEW v AS {top}")
+    for first in (19995, 19000, 100):
+        documents.run(f"DELETE FROM docs WHERE id BETWEEN {first} AND {first} + 994")
+        assert documents.rows("SELECT * FROM v ORDER BY id DESC") == documents.rows(top)
+    assert_within_limit(documents)
+
+
+@pytest.mark.parametrize("key", ["PRIMARY KEY", ""])
+def test_a_top_n_reads_behind_its_head(tmp_path, key):
+    server = Server(tmp_path / "server", EDDYLINE_FAILPOINTS="actors_evict=error")
+    server.run(f"CREATE TABLE t (id int {key}, p int, v int)")
+    ranked = "SELECT p, v, {}() OVER (PARTITION BY p ORDER BY v) AS r FROM t"
+    queries = [
+        "SELECT v FROM t ORDER BY v LIMIT 3 OFFSET 2",
+        "SELECT v FROM (SELECT p, v FROM t GROUP BY p, v) g ORDER BY v DESC LIMIT 3",
+        *(
+            f"SELECT * FROM ({ranked.format(rank)}) x WHERE r <= 3"
+            for rank in ("row_number", "rank", "dense_rank")
+        ),
+    ]
+    for number, query in enumerate(queries):
+        server.run(f"CREATE MATERIALIZED VIEW v{number} AS {query}")
+    for step, change in enumerate(
+        [
+            "INSERT INTO t SELECT n, n % 2, n / 90 FROM generate_series(1, 2000) n",
+            "DELETE FROM t WHERE v < 3 OR v > 20",
+            "UPDATE t SET v = 30 - v WHERE id % 3 = 0",
+            "DELETE FROM t WHERE v < 12 AND p = 0",
+            "DELETE FROM t WHERE id > 300",
+        ]
+    ):
+        server.run(change)
+        for number, query in enumerate(queries):
+            assert sorted(server.rows(f"TABLE v{number}")) == sorted(server.rows(query))
+        if step == 2:
+            server.restart()
