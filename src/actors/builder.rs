@@ -171,7 +171,11 @@ impl ShardRegistry {
         if let Some(twice) = plan.jobs.iter().find(|b| registry.jobs.contains_key(&b.job.id)) {
             return Err(Error::internal(format!("job {} is built already", twice.job.id)));
         }
-        for BuildJob { job, generation, .. } in &plan.jobs {
+        for BuildJob { job, generation, differences, .. } in &plan.jobs {
+            if differences.iter().any(|difference| difference.missed.is_some()) {
+                // Uploads that were left out of their commits still count as pending.
+                self.store().discard(&Vec::from_iter(job.graph.tables.iter().map(|t| t.id)));
+            }
             job.graph.tables.iter().for_each(|table| self.store().register(table));
             if let Some(table) = job.graph.materialized().filter(|_| self.config().keeps_past) {
                 self.store().keep_history(table);
@@ -290,8 +294,7 @@ impl ShardRegistry {
         let places = plan.places(fragment.id)?;
         let route = |(index, node): (usize, &NodeId)| {
             let shard = ShardId { fragment: fragment.id, index: index as u32 };
-            let (_, channels) =
-                channels(plan, &build.job.graph, fragment, shard.index, places.len() as u32)?;
+            let (_, channels) = channels(plan, build, fragment, shard.index, places.len() as u32)?;
             let here =
                 started.iter().find(|s| s.entry.shard == shard).map(|s| s.entry.post.clone());
             let post = match here {
@@ -347,12 +350,16 @@ type ChannelNumbers = BTreeMap<(EdgeId, u32), u32>;
 
 fn channels(
     plan: &BuildPlan,
-    graph: &FragmentGraph,
+    build: &BuildJob,
     fragment: &Fragment,
     index: u32,
     count: u32,
 ) -> Result<(BarrierAligner, ChannelNumbers)> {
-    let (mut numbers, mut port_of) = (BTreeMap::new(), Vec::new());
+    let (graph, mut numbers, mut port_of) = (&build.job.graph, BTreeMap::new(), Vec::new());
+    let own = build.differences.iter().find(|difference| difference.fragment == fragment.id);
+    if own.and_then(|difference| difference.missed).is_some_and(|missed| !missed.is_attached) {
+        return Ok((BarrierAligner::new(port_of), numbers));
+    }
     for (id, port) in ports(&fragment.head) {
         let edge = edge_of(graph, id)?;
         let from = sender(edge)?;

@@ -1,4 +1,5 @@
-//! Feeds a rewired shard the difference between its old and its new input.
+//! Feeds a rewired shard the difference between its old and its new input, and a lagging one
+//! the changes that it has missed.
 //!
 //! A large difference goes a few vnodes at a time, with spill barriers in between. Changes of the
 //! new input wait until it is complete.
@@ -7,11 +8,14 @@ use crate::chain::{OperatorChain, ShardContext, ShardFailure};
 use arrow::array::BooleanArray;
 use arrow::datatypes::SchemaRef;
 use eddyline_protocol::control::BuildJob;
+use eddyline_protocol::lag::MissedCommits;
 use eddyline_protocol::replacement::InputDifference;
 use eddyline_protocol::{Dispatch, Fragment, FragmentHead};
 use eddyline_store::difference::TableDifference;
+use eddyline_store::net_changes::NetChanges;
 use eddyline_types::{Chunk, Error, Result, SqlState, VNode, vnode};
 use futures::TryStreamExt;
+use futures::stream::BoxStream;
 use std::ops::{Bound, Range};
 
 /// What operators add to a row.
@@ -30,6 +34,8 @@ pub struct ShardDifference {
     /// Changes of the new input.
     waiting: Vec<Chunk>,
     waiting_bytes: usize,
+    /// The rest of the missed changes, once they are being read.
+    missed: Option<BoxStream<'static, Result<Chunk>>>,
 }
 
 fn failure(error: Error) -> ShardFailure {
@@ -50,6 +56,7 @@ impl ShardDifference {
                     hashed: None,
                     waiting: Vec::new(),
                     waiting_bytes: 0,
+                    missed: None,
                 })
             });
         };
@@ -64,6 +71,7 @@ impl ShardDifference {
             hashed,
             waiting: Vec::new(),
             waiting_bytes: 0,
+            missed: None,
         }))
     }
 
@@ -82,6 +90,9 @@ impl ShardDifference {
         chain: &mut OperatorChain,
         ctx: &mut ShardContext,
     ) -> Result<Option<Box<Self>>, ShardFailure> {
+        if let Some(commits) = self.difference.missed {
+            return self.apply_missed(commits, part_bytes.unwrap_or(usize::MAX), chain, ctx).await;
+        }
         let snapshot = ctx.reader.store().snapshot();
         let mut tables =
             TableDifference::of_committed(&snapshot, &self.difference.sides).map_err(failure)?;
@@ -118,25 +129,62 @@ impl ShardDifference {
         Ok(Some(self))
     }
 
+    async fn apply_missed(
+        mut self: Box<Self>,
+        MissedCommits { after, upto, .. }: MissedCommits,
+        part_bytes: usize,
+        chain: &mut OperatorChain,
+        ctx: &mut ShardContext,
+    ) -> Result<Option<Box<Self>>, ShardFailure> {
+        let mut changes = self.missed.take().unwrap_or_else(|| {
+            let projection = self.difference.sides[0].clone();
+            let changes = NetChanges { projection, vnodes: self.vnodes.clone(), after, upto };
+            ctx.reader.ahead("missed-changes", changes.read(ctx.reader.store().clone()))
+        });
+        let mut pushed = 0;
+        while let Some(chunk) =
+            changes.try_next().await.map_err(failure)?.filter(|_| !ctx.is_cancelled())
+        {
+            pushed += self.push_chunk(&chunk, chain, ctx).await?;
+            if pushed >= part_bytes / 2 {
+                self.missed = Some(changes);
+                return Ok(Some(self));
+            }
+        }
+        for chunk in self.waiting {
+            chain.push(0, 0, chunk, ctx).await?;
+        }
+        Ok(None)
+    }
+
     /// Returns the size of the changes.
     async fn push(
-        &self,
+        &mut self,
         tables: TableDifference,
         chain: &mut OperatorChain,
         ctx: &mut ShardContext,
     ) -> Result<usize, ShardFailure> {
         let mut bytes = 0;
         let mut changes = ctx.reader.ahead("input-difference", tables.changes());
-        // A backfill operator takes all columns of its table, so the rows enter behind it.
-        let level = usize::from(self.hashed.is_none());
         while let Some(chunk) = changes.try_next().await.map_err(failure)? {
-            let chunk = self.own_rows(&chunk).map_err(failure)?;
-            if !chunk.is_empty() {
-                bytes += chunk.size_bytes() + chunk.num_rows() * ROW_OVERHEAD_BYTES;
-                chain.push(level, 0, chunk, ctx).await?;
-            }
+            bytes += self.push_chunk(&chunk, chain, ctx).await?;
         }
         Ok(bytes)
+    }
+
+    async fn push_chunk(
+        &mut self,
+        chunk: &Chunk,
+        chain: &mut OperatorChain,
+        ctx: &mut ShardContext,
+    ) -> Result<usize, ShardFailure> {
+        let chunk = self.own_rows(chunk).map_err(failure)?;
+        if chunk.is_empty() {
+            return Ok(0);
+        }
+        let bytes = chunk.size_bytes() + chunk.num_rows() * ROW_OVERHEAD_BYTES;
+        // A backfill operator takes all columns of its table, so the rows enter behind it.
+        chain.push(usize::from(self.hashed.is_none()), 0, chunk, ctx).await.map(|()| bytes)
     }
 
     fn own_rows(&self, chunk: &Chunk) -> Result<Chunk> {

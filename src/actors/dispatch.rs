@@ -18,6 +18,7 @@ use eddyline_protocol::watermark::Watermark;
 use eddyline_protocol::{BarrierMutation, Dispatch, Edge};
 use eddyline_types::{Chunk, Error, JobId, Result, vnode};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Rows that one message should carry under load.
 pub const TARGET_ROWS: usize = 4096;
@@ -212,6 +213,8 @@ pub struct ShardOutputs {
     watermarks: Arc<[Watermark]>,
     /// Nanoseconds spent waiting for credits.
     pub blocked_nanos: u64,
+    /// Whether it waits for them now.
+    pub is_blocked: Arc<AtomicBool>,
     /// Rows posted, counted once for each edge.
     pub rows: u64,
 }
@@ -270,7 +273,9 @@ impl ShardOutputs {
                     Some(permit) => permit,
                     None => {
                         let start = clock::monotonic_nanos();
+                        self.is_blocked.store(true, Ordering::Relaxed);
                         let permit = channel_sender.credits.take(rows, bytes).await;
+                        self.is_blocked.store(false, Ordering::Relaxed);
                         self.blocked_nanos += clock::monotonic_nanos() - start;
                         permit
                     }

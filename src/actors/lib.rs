@@ -36,6 +36,7 @@ pub mod shard_registry;
 pub mod sink_delivery;
 mod sink_progress;
 mod sink_stats;
+mod slowness;
 pub mod state;
 pub mod stats;
 pub mod task;

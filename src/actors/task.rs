@@ -15,6 +15,7 @@ use crate::input::{InputEvent, ShardInput};
 use crate::memory::ShardMemory;
 use crate::message::{InjectedBarrier, MailboxMessage};
 use crate::shard_registry::{BarrierAck, ShardRegistry};
+use crate::slowness::SlownessWatch;
 use crate::stats::{JobMetrics, add, get};
 use eddyline_env::{clock, failpoint};
 use eddyline_operators::IngestEvent;
@@ -88,6 +89,8 @@ pub struct ShardTask {
     /// Set until its backfill is complete.
     pub throttle: Option<BackfillThrottle>,
     pub difference: Option<Box<ShardDifference>>,
+    /// Set if its job reads other jobs.
+    pub slowness: Option<Arc<SlownessWatch>>,
 }
 
 enum ShardEvent {
@@ -111,20 +114,30 @@ impl ShardTask {
         self.load().await?;
         // The receiver is gone if the build was aborted; the worker then stops this task.
         let _ = ready.send(());
+        let slowness = self.slowness.clone();
         loop {
             let event = self.next().await?;
             let start = clock::monotonic_nanos();
             self.ctx.slice_started = start;
             let (blocked, away) = (self.ctx.outputs.blocked_nanos, self.ctx.yielded_nanos);
-            let goes_on = self.handle(event).await?;
+            let watch = async {
+                match &slowness {
+                    Some(watch) => watch.tick().await,
+                    None => std::future::pending().await,
+                }
+            };
+            let goes_on = tokio::select! {
+                biased;
+                handled = self.handle(event) => handled?,
+                never = watch => never,
+            };
             self.charge_backfill();
             let blocked = self.ctx.outputs.blocked_nanos - blocked;
             let away = self.ctx.yielded_nanos - away;
             let stats = &self.ctx.stats;
-            add(
-                &stats.busy_nanos,
-                (clock::monotonic_nanos() - start).saturating_sub(blocked + away),
-            );
+            let unblocked = (clock::monotonic_nanos() - start).saturating_sub(blocked);
+            slowness.iter().for_each(|watch| watch.end_event(unblocked));
+            add(&stats.busy_nanos, unblocked.saturating_sub(away));
             add(&stats.blocked_nanos, blocked);
             if !goes_on {
                 return Ok(());
@@ -603,6 +616,7 @@ impl ShardTask {
 
     fn report(&mut self, injected: &InjectedBarrier) {
         self.woke = false;
+        self.slowness.iter().for_each(|watch| watch.end_epoch());
         if matches!(self.activity, SourceActivity::Awake(last) if clock::monotonic_nanos() - last > SOURCE_AWAKE_NANOS)
         {
             self.activity = SourceActivity::Asleep;

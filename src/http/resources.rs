@@ -117,7 +117,7 @@ pub(crate) struct RelationResource {
     definition: String,
     /// Milliseconds since 1970.
     created_ms: u64,
-    /// `creating`, `running` or `quarantined`, if the relation has a job.
+    /// `creating`, `running`, `lagging` or `quarantined`, if the relation has a job.
     #[serde(skip_serializing_if = "Option::is_none")]
     status: Option<&'static str>,
     /// Why it is quarantined.
@@ -193,6 +193,7 @@ fn describe(
     let (status, reason) = match job.map(|job| &job.status) {
         None => (None, None),
         Some(JobStatus::Creating) => (Some("creating"), None),
+        Some(_) if catalog.lag_of(relation.id.into()).is_some() => (Some("lagging"), None),
         Some(JobStatus::Running) => (Some("running"), None),
         Some(JobStatus::Quarantined { reason }) => {
             let is_visible = catalog.may_see_failure(&user(request), relation.id);

@@ -17,6 +17,12 @@ pub struct JobOptions {
     /// Its sources wait until this time, in Unix milliseconds, so that a replacement can reach
     /// their offsets.
     pub sources_paused_until_ms: u64,
+    /// The view's option of this name; see [`Catalog::may_lag`].
+    #[serde(
+        deserialize_with = "crate::codec::since::<27, _, _>",
+        serialize_with = "crate::codec::added_in::<27, _, _>"
+    )]
+    pub may_lag: Option<bool>,
 }
 
 /// The progress of a job's shards.

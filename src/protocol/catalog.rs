@@ -358,6 +358,12 @@ pub struct Catalog {
         serialize_with = "crate::codec::added_in::<27, _, _>"
     )]
     pub clock_resets: Vec<eddyline_types::Epoch>,
+    /// The jobs that have fallen behind their inputs.
+    #[serde(
+        deserialize_with = "crate::codec::since::<27, _, _>",
+        serialize_with = "crate::codec::added_in::<27, _, _>"
+    )]
+    pub lagging: BTreeMap<JobId, crate::lag::JobLag>,
 }
 
 impl Catalog {

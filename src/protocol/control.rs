@@ -183,6 +183,13 @@ pub enum ExecutorEvent {
         attempt: u64,
         job: JobId,
     },
+    /// A shard of this job has worked for long since its last barrier. Repeated while that lasts.
+    Slow {
+        /// Echo of the inject or build call.
+        #[serde(serialize_with = "crate::codec::needs::<27, _, _>")]
+        attempt: u64,
+        job: JobId,
+    },
 }
 
 /// The node's actors, as meta sees them.

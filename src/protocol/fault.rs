@@ -6,6 +6,7 @@ use crate::cdc::AUTO_SCHEMA_CHANGE;
 use crate::{Catalog, FragmentHead, Relation};
 use eddyline_types::{ObjectId, SqlState};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// An error of a sink writer that becomes [`RelationFault::Diverged`].
 pub const TARGET_DIVERGED: SqlState = SqlState("55E01");
@@ -39,7 +40,7 @@ pub enum RebuildReason {
 impl Catalog {
     /// Describes the faults of some relations, and of those that they get their rows from.
     pub fn upstream_faults(&self, relations: &[ObjectId]) -> Vec<String> {
-        if self.faults.is_empty() {
+        if self.faults.is_empty() && self.lagging.is_empty() {
             return Vec::new();
         }
         let upstream = self.with_inputs(relations);
@@ -76,7 +77,22 @@ impl Catalog {
             };
             Some(format!("table \"{}\" {problem} (see eddy_catalog.cdc_tables)", table.name))
         };
-        upstream.iter().filter_map(describe).collect()
+        let lags = relations.iter().filter_map(|id| self.describe_lag(*id));
+        upstream.iter().filter_map(describe).chain(lags.collect::<BTreeSet<_>>()).collect()
+    }
+
+    /// An index stands for its view.
+    fn describe_lag(&self, id: ObjectId) -> Option<String> {
+        let as_of_ms = self.lag_of(id.into())?.as_of_ms;
+        let relation = self.relations.get(&id)?;
+        let shown = relation.index().map_or(Some(relation), |of| self.relations.get(&of.table))?;
+        let time = arrow::temporal_conversions::timestamp_ms_to_datetime(as_of_ms as i64)?;
+        Some(format!(
+            "{} \"{}\" is lagging; its rows are as of {}+00 (see eddy_catalog.health)",
+            shown.kind().name(),
+            shown.name,
+            time.format("%Y-%m-%d %H:%M:%S%.3f")
+        ))
     }
 
     /// A sink with `auto.schema.change` whose `*` includes the new columns of its relation; `None`

@@ -27,7 +27,7 @@ impl Frontier {
     }
 }
 
-/// The frontiers of all jobs. A running job is never behind a job that it reads.
+/// The frontiers of all jobs. Only a lagging or quarantined job is behind a job that it reads.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Frontiers {
     pub jobs: PersistentMap<JobId, Frontier>,

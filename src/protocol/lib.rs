@@ -30,6 +30,7 @@ pub mod fence;
 pub mod frontier;
 pub mod function;
 pub mod initial_default;
+pub mod lag;
 mod lost_state;
 pub mod memtable;
 pub mod model_cap;

@@ -134,6 +134,12 @@ pub struct InputDifference {
     pub is_partitioned: bool,
     /// The rows keep their keys unique if barriers pass between vnodes.
     pub is_divisible: bool,
+    /// If set, both sides are one table, before and after these commits.
+    #[serde(
+        deserialize_with = "crate::codec::since::<27, _, _>",
+        serialize_with = "crate::codec::added_in::<27, _, _>"
+    )]
+    pub missed: Option<crate::lag::MissedCommits>,
 }
 
 impl FragmentGraph {
@@ -230,6 +236,7 @@ impl Catalog {
                 is_partitioned: accepted == AcceptedChanges::All
                     || placed.is_some() && placed == new_table.distribution_among(now_read),
                 is_divisible: placed.is_none() || placed == new_table.distribution_among(now_read),
+                missed: None,
             })
         };
         job.graph.fragments.iter().filter_map(difference).collect()

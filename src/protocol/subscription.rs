@@ -56,7 +56,7 @@ impl Subscription {
 }
 
 impl Catalog {
-    /// The tables whose changes are retained for feeds, each with the epoch up to which they may be
+    /// The tables whose changes are retained for feeds and lagging jobs, each with the epoch up to which they may be
     /// discarded.
     pub fn kept_changes(&self, now_ms: u64) -> BTreeMap<TableId, Epoch> {
         let subscriptions = self
@@ -81,6 +81,9 @@ impl Catalog {
             for table in self.relations.get(&of).and_then(|r| r.table).into_iter().chain(replaced) {
                 kept.entry(table).and_modify(|epoch| *epoch = oldest.min(*epoch)).or_insert(oldest);
             }
+        }
+        for (table, oldest) in self.lagging_reads(now_ms) {
+            kept.entry(table).and_modify(|epoch| *epoch = oldest.min(*epoch)).or_insert(oldest);
         }
         kept
     }

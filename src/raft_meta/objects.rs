@@ -119,6 +119,7 @@ impl MetaState {
             C::Advisory(change) => self.change_advisory_locks(change),
             C::Store(change) => Ok(self.change_store(change)),
             C::Spend(spend) => self.spend(spend),
+            C::Lag(change) => self.change_lag(change),
             C::SetFaults(faults) => self.set_faults(faults),
             C::ExpirePredecessors(now_ms) => Ok(self.expire_predecessors(*now_ms)),
         }

@@ -22,7 +22,8 @@ impl MetaState {
             let job = catalog
                 .jobs
                 .get_mut(&new.id.into())
-                .filter(|job| job.graph == *from && job.status == JobStatus::Running);
+                .filter(|job| job.graph == *from && job.status == JobStatus::Running)
+                .filter(|job| !catalog.lagging.contains_key(&job.id));
             let job = job.ok_or_else(|| {
                 concurrent(format!(
                     "{} \"{}\" was altered or has failed",

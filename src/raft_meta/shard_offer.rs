@@ -112,6 +112,7 @@ impl ShardOffer {
             // The next leader begins with a checkpoint of all jobs, and a stall is reported again.
             ExecutorEvent::Stalled { .. }
             | ExecutorEvent::StartFailed { .. }
+            | ExecutorEvent::Slow { .. }
             | ExecutorEvent::Wake { .. }
             | ExecutorEvent::Write { .. } => {}
         }

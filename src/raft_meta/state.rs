@@ -506,6 +506,7 @@ impl MetaState {
         catalog.staged.retain(|id, _| !ids.contains(id));
         catalog.followed.retain(|relation, _| !ids.contains(relation));
         catalog.faults.retain(|relation, _| !ids.contains(relation));
+        catalog.lagging.retain(|job, _| !ids.contains(&ObjectId::from(*job)));
         catalog.incomplete.retain(|source| !ids.contains(source));
         catalog.comments.retain(|(relation, _), _| !ids.contains(relation));
         let mut tables = Vec::new();

@@ -55,15 +55,17 @@ impl MetaState {
         Some((table, self.committed(table)))
     }
 
+    fn retain_changes(&mut self, id: ObjectId) {
+        self.subscribed_table(id).into_iter().for_each(|(table, _)| self.retain_history(table));
+    }
+
     /// Retains every commit after the newest one. A compaction that is under way merges only files
     /// from before, so it loses none of them.
-    fn retain_changes(&mut self, id: ObjectId) {
-        let Some(newest) = self
-            .subscribed_table(id)
-            .filter(|(table, _)| !self.version.history.contains_key(table))
-        else {
+    pub(crate) fn retain_history(&mut self, table: TableId) {
+        if self.version.history.contains_key(&table) {
             return;
-        };
+        }
+        let newest = (table, self.committed(table));
         self.change_version(&VersionDelta {
             committed: vec![newest],
             history: vec![newest],

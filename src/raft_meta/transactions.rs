@@ -212,6 +212,7 @@ impl MetaState {
             })?;
         }
         for (old, new) in pairs {
+            self.check_swap_order(*old, *new)?;
             let catalog = self.change_catalog();
             let staging = catalog.staged.remove(new).ok_or_else(dropped)?;
             crate::replace::inherit_from_predecessor(catalog, *old, *new);

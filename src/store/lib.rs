@@ -29,6 +29,7 @@ mod levels;
 mod logged;
 mod memtable;
 mod merge;
+pub mod net_changes;
 mod prefixes;
 mod refill;
 mod retention;

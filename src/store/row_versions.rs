@@ -181,8 +181,8 @@ impl RowVersionBlocks {
         self.read_runs(0..self.runs.len(), after, upto)
     }
 
-    /// The versions of the only commit after `after` and up to `upto`, in groups. Each group's keys
-    /// are greater than those of the group before.
+    /// The same in groups. Each group's keys are greater than those of the group before, except that
+    /// the versions of one key may continue in the next.
     pub fn read_by_key(
         &self,
         after: Epoch,

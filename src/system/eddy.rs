@@ -96,6 +96,7 @@ fn jobs(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
             let domain = domains.iter().find(|d| d.jobs.contains(&job.id));
             let fault = catalog.upstream_faults(&[job.id.into()]).pop();
             let (state, reason) = match (status(&job.status), domain) {
+                _ if catalog.lag_of(job.id).is_some() => ("lagging", fault.as_deref()),
                 // It is to run and does not, or what it does cannot be made durable.
                 (("running", None), Some(d)) if d.phase != "running" => {
                     (d.phase.as_str(), d.last_error_for(&catalog, &ctx.user))

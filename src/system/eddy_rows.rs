@@ -14,7 +14,7 @@ system_tables! {
         name: Option<String>,
         /// Kind of relation, such as `table` or `materialized view`.
         kind: Option<String>,
-        /// `creating`, `running`, `quarantined`, or the recovery phase of its domain.
+        /// `creating`, `running`, `lagging`, `quarantined`, or the recovery phase of its domain.
         status: String,
         /// Backfill progress while the job is being created.
         progress: Option<String>,

@@ -17,6 +17,11 @@ class SecuredServer(Server):
             "CREATE SCHEMA own AUTHORIZATION ann",
         )
 
+    def restart(self):
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("PGPASSWORD", PASSWORD)
+            super().restart()
+
     def login(self, user, **options):
         connection = connect(self.url, user=user, password=PASSWORD, **options)
         at_scope_exit(connection.close)

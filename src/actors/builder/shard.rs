@@ -15,6 +15,7 @@ use crate::input::{ShardInput, SourceInput, SourceOpenParams};
 use crate::message::MailboxMessage;
 use crate::shard_registry::{ShardEntry, ShardRegistry};
 use crate::sink_delivery::{SinkDelivery, SinkStats};
+use crate::slowness::SlownessWatch;
 use crate::state::StateReader;
 use crate::stats::{JobMetrics, ShardStats};
 use crate::task::{ShardIdentity, ShardTask, SourceActivity};
@@ -60,7 +61,7 @@ impl ShardRegistry {
     pub(super) fn start_shard(self: &Arc<Self>, site: ShardSite<'_>) -> Result<StartedShard> {
         let ShardSite { plan, build, fragment, shard, count } = site;
         let job = &build.job;
-        let (aligner, channels) = channels(plan, &job.graph, fragment, shard.index, count)?;
+        let (aligner, channels) = channels(plan, build, fragment, shard.index, count)?;
         let (options, new_options) =
             watch::channel(connector(fragment).cloned().unwrap_or_default());
         let (sink, handover) = self.sink(&job.graph, fragment, &new_options)?;
@@ -248,8 +249,11 @@ impl ShardRegistry {
         let ShardSite { plan, build, fragment, shard, count } = site;
         let job = &build.job;
         let identity = self.shard_identity(site);
+        let ctx = self.shard_context(site, operators.stats);
         ShardTask {
             is_state_written: false,
+            slowness: (job.graph.backfills().next().is_some() && !self.host().is_inline())
+                .then(|| Arc::new(SlownessWatch::new(self.clone(), job.id, &ctx.outputs))),
             throttle: (identity.is_backfill && job.status == JobStatus::Creating)
                 .then(|| BackfillThrottle::new(self.backfill_budget.clone(), &job.id.to_string())),
             difference: ShardDifference::of(
@@ -263,7 +267,7 @@ impl ShardRegistry {
             input,
             changes_level: operators.changes_level,
             chain: operators.chain,
-            ctx: self.shard_context(site, operators.stats),
+            ctx,
             edges: plan.edges.get(&fragment.id).cloned().unwrap_or_default(),
             shard_registry: self.clone(),
             started: false,

@@ -119,6 +119,7 @@ impl ArbiterNode {
                 | ExecutorEvent::Conditions { .. }
                 | ExecutorEvent::RowIds { .. }
                 | ExecutorEvent::StartFailed { .. }
+                | ExecutorEvent::Slow { .. }
                 | ExecutorEvent::Stalled { .. } => {}
             }
         }
@@ -176,6 +177,7 @@ fn views_follow_and_survive_a_restart() {
                     | ExecutorEvent::Conditions { .. }
                     | ExecutorEvent::RowIds { .. }
                     | ExecutorEvent::StartFailed { .. }
+                    | ExecutorEvent::Slow { .. }
             ) {}
             node.barrier(if round % 2 == 0 { BarrierKind::Plain } else { BarrierKind::Checkpoint })
                 .await;

@@ -234,6 +234,7 @@ impl WorkerCluster {
                     | ExecutorEvent::Conditions { .. }
                     | ExecutorEvent::RowIds { .. }
                     | ExecutorEvent::StartFailed { .. }
+                    | ExecutorEvent::Slow { .. }
                     | ExecutorEvent::Stalled { .. },
                 ) => {}
             }
@@ -275,6 +276,7 @@ fn spread_jobs_give_what_they_give_on_one_node() {
                         | ExecutorEvent::Conditions { .. }
                         | ExecutorEvent::RowIds { .. }
                         | ExecutorEvent::StartFailed { .. }
+                        | ExecutorEvent::Slow { .. }
                 )))
             ) {}
             if round % 3 == 1 {

@@ -308,6 +308,7 @@ impl EngineSimulation {
                 | ExecutorEvent::Conditions { .. }
                 | ExecutorEvent::RowIds { .. }
                 | ExecutorEvent::StartFailed { .. }
+                | ExecutorEvent::Slow { .. }
                 | ExecutorEvent::Stalled { .. } => {}
             }
         }

@@ -47,7 +47,13 @@ pub(crate) fn new_relation(session: &Session, create: &CreateRelation) -> Result
         definition.revision = eddyline_env::random::next_u64();
     }
     let new = NewRelation::new(relation, create.graph.clone(), session.variables.shards()?);
+    let may_lag = eddyline_sql::bind::options::ViewOptions::of(&create.relation).may_lag;
+    if may_lag == Some(false) && !session.catalog().is_superuser(session.user()) {
+        let message = "only a superuser can make writers wait for a view with may_lag = false";
+        return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, message));
+    }
     let options = JobOptions {
+        may_lag,
         backfill_rate_limit: session.variables.backfill_rate_limit(),
         ..JobOptions::default()
     };

@@ -221,4 +221,6 @@ pub enum CatalogChange {
     Spend(
         #[serde(serialize_with = "crate::codec::needs::<27, _, _>")] crate::model_cap::ModelSpend,
     ),
+    /// Sets or clears entries of `Catalog::lagging`.
+    Lag(#[serde(serialize_with = "crate::codec::needs::<27, _, _>")] crate::lag::LagChange),
 }

@@ -207,7 +207,8 @@ impl BarrierCoordinator {
         let running = self.jobs.iter().filter(|(_, state)| state.domain.is_some());
         let all = running.map(|(job, _)| job).chain(index.jobs.keys()).copied().collect();
         placement::components(&all, |job| {
-            domains_of(job).map(|domain| member_of[&domain]).chain(self.upstream(job)).collect()
+            let inputs = self.upstream(job).into_iter().filter(|_| !self.lagging.contains(job));
+            domains_of(job).map(|domain| member_of[&domain]).chain(inputs).collect()
         })
     }
 
@@ -229,6 +230,7 @@ impl BarrierCoordinator {
                     && (copy.built_by, copy.last_barrier) == (first.built_by, first.last_barrier)
             };
             let is_current = planned.status == JobStatus::Running
+                && !self.lagging.contains(*job)
                 && planned.graph == first.job.graph
                 && first.last_barrier > Epoch::ZERO;
             let copies = &index.jobs[job];

@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 pub(super) struct AlterOp {
     /// `None`: no reply is expected.
     ticket: Option<ReplyTicket>,
-    job: JobId,
+    pub job: JobId,
     /// `None` once proposed, and for rebalancing.
     change: Option<Box<CatalogChange>>,
     state: AlterState,

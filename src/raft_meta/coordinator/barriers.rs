@@ -59,6 +59,7 @@ impl BarrierCoordinator {
         }
         let is_flush = plan.kind == BarrierKind::Checkpoint && !domain.request_tickets.is_empty();
         domain.scope.is_full |= is_flush
+            || domain.is_apart
             || matches!(plan.mutation, Some(BarrierMutation::Pause | BarrierMutation::Resume));
         let jobs = self.take_scope(id, plan.kind, plan.is_periodic);
         for job in jobs.iter() {
@@ -123,6 +124,9 @@ impl BarrierCoordinator {
                 let mut plan = BarrierPlan::of(BarrierKind::Initial);
                 plan.mutation = self.should_pause(domain).then_some(BarrierMutation::Pause);
                 return Some(plan);
+            }
+            DomainPhase::Running if domain.is_apart => {
+                return self.step_barrier(domain).map(BarrierPlan::of);
             }
             DomainPhase::Running => {}
             DomainPhase::Waiting { .. }
@@ -293,12 +297,8 @@ impl BarrierCoordinator {
                 tickets: collecting.tickets,
             });
         }
-        let is_shown = !domain.is_gated();
-        for job in collecting.jobs.iter().filter(|_| is_shown) {
-            if let Some(state) = self.jobs.get_mut(job).filter(|state| state.quarantined.is_none())
-            {
-                state.frontier.collected = epoch;
-            }
+        if !domain.is_gated() && collecting.kind != BarrierKind::Spill {
+            self.show(&collecting.jobs, epoch);
         }
         self.frontiers_changed = true;
         self.record_barrier(BarrierRecord {
@@ -313,11 +313,22 @@ impl BarrierCoordinator {
         });
         self.note_backfilled(id, epoch, backfilled);
         self.pace_differences(id, backfilled);
+        self.note_arrivals(id, backfilled);
         if let Some(op) = collecting.attaches {
             self.attached(op, epoch);
         }
         if !collecting.drops.is_empty() {
             self.jobs_left(id, &collecting.drops);
+        }
+    }
+
+    /// Makes a collected epoch visible.
+    fn show(&mut self, jobs: &[JobId], epoch: Epoch) {
+        for job in jobs.iter().filter(|job| !self.lagging.is_leaving(**job)) {
+            if let Some(state) = self.jobs.get_mut(job).filter(|state| state.quarantined.is_none())
+            {
+                state.frontier.collected = epoch;
+            }
         }
     }
 

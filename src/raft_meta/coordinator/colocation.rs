@@ -23,7 +23,7 @@ pub(super) struct ColocationLease {
 /// A transaction that waits for its tables to be in one domain.
 pub(super) struct ColocateOp {
     ticket: ReplyTicket,
-    jobs: BTreeSet<JobId>,
+    pub jobs: BTreeSet<JobId>,
     state: ColocateState,
     deadline_us: u64,
 }
@@ -110,6 +110,9 @@ impl BarrierCoordinator {
         };
         let is_late = join.deadline_us <= self.now.mono_us;
         match &join.state {
+            ColocateState::Waiting if join.jobs.iter().any(|job| self.lagging.contains(*job)) => {
+                is_late.then(|| Err(super::ddl::not_running()))
+            }
             ColocateState::Waiting => {
                 if let Some(one) = domains.first().filter(|_| domains.len() == 1) {
                     let one = *one;

@@ -34,6 +34,8 @@ pub(super) enum ChangeOrigin {
     Alter(OpId),
     /// RECOVER of these jobs.
     Recover(ReplyTicket, Vec<JobId>),
+    /// These jobs fall behind.
+    FallBehind(Vec<JobId>),
     /// A compaction.
     Compact(ReplyTicket),
     /// A node registration.
@@ -159,8 +161,11 @@ impl BarrierCoordinator {
         for checkpoint in domain.checkpoints.iter_mut().filter(|c| !c.proposed) {
             let Some(mut delta) = checkpoint.delta.take() else { break };
             checkpoint.proposed = true;
-            let detached =
-                |job: &JobId| self.jobs.get(job).filter(|state| state.quarantined.is_some());
+            let detached = |job: &JobId| {
+                self.jobs
+                    .get(job)
+                    .filter(|state| state.quarantined.is_some() || self.lagging.is_leaving(*job))
+            };
             checkpoint
                 .jobs
                 .iter()
@@ -200,6 +205,9 @@ impl BarrierCoordinator {
                 .changes
                 .extend((!locks.is_empty()).then(|| AdvisoryChange::Require(locks).into()));
             let may_be_refused = !commit.changes.is_empty();
+            let advance =
+                |job: &JobId| self.lagging.advance(*job, &checkpoint.jobs, checkpoint.epoch);
+            commit.changes.extend(checkpoint.jobs.iter().filter_map(advance));
             changes.push(MetaChange::CommitEpoch(Box::new(commit)));
             origins.push(ChangeOrigin::Commit { domain: id, epoch: checkpoint.epoch, ready, gate });
             if may_be_refused {
@@ -254,6 +262,7 @@ impl BarrierCoordinator {
         match origin {
             ChangeOrigin::Internal => {}
             ChangeOrigin::Void => self.void_recorded(),
+            ChangeOrigin::FallBehind(jobs) => self.lag_recorded(&jobs),
             ChangeOrigin::Create(op) => self.created(op, outcome),
             ChangeOrigin::Activate(op) => self.finish_create(op),
             ChangeOrigin::Abandon(op) => self.abandoned(op),
@@ -351,6 +360,7 @@ impl BarrierCoordinator {
         {
             record.commit_us = Some(micros);
         }
+        self.lagging.committed(&checkpoint.jobs);
         self.part_done(&checkpoint.tickets, None);
         let jobs: Vec<JobId> = checkpoint.jobs.to_vec();
         for job in jobs {

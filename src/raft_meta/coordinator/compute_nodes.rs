@@ -369,6 +369,7 @@ impl BarrierCoordinator {
                 self.require_locks(attempt, job, epoch, advisory_locks)
             }
             ExecutorEvent::StartFailed { attempt, job } => self.start_failed(attempt, job),
+            ExecutorEvent::Slow { attempt, job } => self.job_slow(attempt, job),
             ExecutorEvent::RowIds { below } => self.reserve_row_ids(below),
         }
     }

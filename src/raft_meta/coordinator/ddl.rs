@@ -310,6 +310,9 @@ impl BarrierCoordinator {
             if let Some(reason) = &state.quarantined {
                 return Err(quarantined("an upstream relation is quarantined", reason));
             }
+            if self.lagging.contains(upstream) {
+                return Ok(None);
+            }
             domains.extend(state.domain);
         }
         Ok(self.are_free(&domains).then_some(domains))
@@ -324,6 +327,7 @@ impl BarrierCoordinator {
                     && d.dropping.is_empty()
                     && !d.split
                     && d.builds == 0
+                    && !self.lagging.is_in(d)
             })
         };
         !domains.is_empty() && domains.iter().all(free)
@@ -439,6 +443,7 @@ impl BarrierCoordinator {
         self.release_colocation(op);
         self.release_alter(op);
         self.release_gate(op);
+        self.release_rejoin(op);
         if let Some(CreateState::Draining(domains)) = self.creates.get(&op).map(|c| &c.state) {
             for other in domains.clone() {
                 self.unlock(other, op);
@@ -638,7 +643,7 @@ pub(super) fn not_running() -> Error {
     Error::new(
         eddyline_types::ErrorKind::Unavailable,
         SqlState::NOT_IN_PREREQUISITE_STATE,
-        "upstream relations are not running",
+        "upstream relations are not running, or are lagging",
     )
     .with_hint("See eddy_catalog.jobs for the cause, and try again.")
 }

@@ -31,13 +31,7 @@ impl BarrierCoordinator {
         {
             return self.fail_domain(id, Some(job), error);
         }
-        for (_, state) in self.jobs.iter_mut().filter(|(job, _)| cut.contains(job)) {
-            state.frontier.collected = state.frontier.committed;
-            state.end_generation(self.lead);
-            state.generation = state.frontier.generation;
-            state.rolled_back_by = Some(error.clone());
-        }
-        self.frontiers_changed = true;
+        self.discard_uncommitted(&cut, &error);
         self.quarantine(&cut, &error);
         self.cancel_jobs(&cut.iter().copied().collect::<Vec<_>>());
         if let Some(domain) = self.domains.get_mut(&id) {
@@ -46,9 +40,20 @@ impl BarrierCoordinator {
         }
     }
 
+    /// Sets the frontiers of jobs back to their last commit.
+    pub(super) fn discard_uncommitted(&mut self, cut: &BTreeSet<JobId>, error: &Error) {
+        for (_, state) in self.jobs.iter_mut().filter(|(job, _)| cut.contains(job)) {
+            state.frontier.collected = state.frontier.committed;
+            state.end_generation(self.lead);
+            state.generation = state.frontier.generation;
+            state.rolled_back_by = Some(error.clone());
+        }
+        self.frontiers_changed = true;
+    }
+
     /// Whether a CREATE is about to attach to one of these jobs, or about to make one of them
     /// visible.
-    fn is_needed_by_create(&self, cut: &BTreeSet<JobId>) -> bool {
+    pub(super) fn is_needed_by_create(&self, cut: &BTreeSet<JobId>) -> bool {
         let mut creating = self.jobs.iter().filter(|(_, state)| state.creating.is_some());
         creating.any(|(job, state)| {
             if cut.contains(job) {
@@ -62,9 +67,9 @@ impl BarrierCoordinator {
     /// The shards of a job have ended. Returns `false` if it was dropped and not detached.
     pub(super) fn finish_detach(&mut self, job: JobId) -> bool {
         let exists = self.catalog.jobs.contains_key(&job);
-        let Some(state) =
-            self.jobs.get_mut(&job).filter(|state| exists && state.quarantined.is_some())
-        else {
+        let Some(state) = self.jobs.get_mut(&job).filter(|state| {
+            exists && (state.quarantined.is_some() || self.lagging.is_leaving(job))
+        }) else {
             return false;
         };
         state.domain = None;

@@ -103,6 +103,8 @@ pub(super) struct PendingCheckpoint {
 pub(super) struct BarrierDomain {
     pub jobs: BTreeSet<JobId>,
     pub phase: DomainPhase,
+    /// Its jobs are lagging, and run without their inputs for one step.
+    pub is_apart: bool,
     pub scope: BarrierScope,
     pub group: GroupCommit,
     /// The build attempt that injected barriers carry.
@@ -163,6 +165,7 @@ impl BarrierDomain {
         BarrierDomain {
             jobs,
             phase: DomainPhase::Waiting { until_us: 0 },
+            is_apart: false,
             attempt: 0,
             scope: BarrierScope::default(),
             group: GroupCommit::default(),
@@ -248,6 +251,11 @@ impl BarrierDomain {
             || self.collecting.as_ref().is_some_and(|c| c.kind == BarrierKind::Checkpoint)
     }
 
+    /// Start of the wait for a barrier. Nobody waits for a step of lagging jobs.
+    pub fn awaited_since_us(&self) -> Option<u64> {
+        self.collecting.as_ref().filter(|_| !self.is_apart).map(|barrier| barrier.injected_us)
+    }
+
     /// Start of the wait for an upload; `None` while stalled.
     pub fn upload_since_us(&self) -> Option<u64> {
         let next = self.checkpoints.iter().find(|c| c.delta.is_none() && !c.proposed);
@@ -309,7 +317,7 @@ pub(super) struct JobState {
     pub committed: Epoch,
     /// The newest barrier that included it.
     pub last_barrier: Epoch,
-    /// `None`: quarantined, or not placed yet.
+    /// `None`: quarantined, lagging between two steps, or not placed yet.
     pub domain: Option<DomainId>,
     pub quarantined: Option<String>,
     /// The CREATE that waits for it.

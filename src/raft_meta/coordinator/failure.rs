@@ -236,6 +236,10 @@ impl BarrierCoordinator {
             domain.jobs.retain(|j| !cut.contains(j));
             domain.failures = 0;
         }
+        for job in self.lagging.park(&mut domain, self.now.mono_us) {
+            self.jobs.get_mut(&job).into_iter().for_each(|state| state.domain = None);
+            self.progress = true;
+        }
         self.wait_for_rebuild(id, &domain);
         for job in all {
             self.settle_waiters(job);
@@ -343,7 +347,11 @@ impl BarrierCoordinator {
                 .flat_map(|after| self.catalog.input_differences(after, state.job.id.into()))
                 .collect(),
         };
-        let jobs = members.iter().filter_map(|job| self.jobs.get(job)).map(build).collect();
+        let mut jobs =
+            Vec::from_iter(members.iter().filter_map(|job| self.jobs.get(job)).map(build));
+        for build in &mut jobs {
+            build.differences.extend(self.missed_changes(build.job.id, &members));
+        }
         self.send_build(BuildTarget::Domain(id, attempt), id, attempt, jobs);
     }
 
@@ -358,7 +366,7 @@ impl BarrierCoordinator {
         if domain.dropping_since_us.is_some_and(|since| since + DROP_TIMEOUT_US <= now_us) {
             let error = Error::cancelled("a dropped job did not end in time");
             self.roll_back(id, None, error, false);
-        } else if domain.collecting.as_ref().is_some_and(|c| c.injected_us + limit_us <= now_us) {
+        } else if domain.awaited_since_us().is_some_and(|since| since + limit_us <= now_us) {
             let error =
                 Error::unavailable(format!("a barrier did not pass all shards within {seconds} s"));
             self.roll_back(id, None, error, true);
@@ -384,7 +392,7 @@ impl BarrierCoordinator {
             | DomainPhase::Settling => None,
             DomainPhase::Starting | DomainPhase::Running => {
                 let limit_us = self.config.barrier_timeout_ms * 1000;
-                let collect = domain.collecting.as_ref().map(|c| c.injected_us + limit_us);
+                let collect = domain.awaited_since_us().map(|since| since + limit_us);
                 let upload = domain.upload_since_us().map(|since| since + limit_us);
                 let drop = domain.dropping_since_us.map(|since| since + DROP_TIMEOUT_US);
                 let idle = domain.collecting.is_none()

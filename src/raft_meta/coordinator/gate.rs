@@ -31,7 +31,7 @@ pub(super) struct GateOp {
     /// The request that waits for the gate to open, or for the commit.
     pub ticket: Option<ReplyTicket>,
     token: u64,
-    jobs: BTreeSet<JobId>,
+    pub jobs: BTreeSet<JobId>,
     /// The changes replace job plans.
     restarts: bool,
     /// The changes, if they rewire jobs.
@@ -350,6 +350,9 @@ impl BarrierCoordinator {
             })?;
             if let Some(reason) = &state.quarantined {
                 return Err(quarantined("a table of the transaction is quarantined", reason));
+            }
+            if self.lagging.contains(*job) {
+                return Ok(None);
             }
             domains.extend(state.domain);
         }

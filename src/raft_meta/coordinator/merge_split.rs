@@ -52,7 +52,7 @@ impl BarrierCoordinator {
         let Some(domain) = self
             .domains
             .get(&id)
-            .filter(|d| d.split && d.locked().is_none() && self.stopping.is_none())
+            .filter(|d| d.split && !d.is_apart && d.locked().is_none() && self.stopping.is_none())
         else {
             return;
         };

@@ -14,10 +14,11 @@
 //! Reading order: `messages` (events, effects), this file (dispatch), `compute_nodes`, `domain`
 //! (state of one domain), `barriers` (inject, collect, upload), `scope` (the jobs of a barrier),
 //! `schedule` (the domains that an event visits), `failure` (reset, rebuild, quarantine), `detach`
-//! (quarantine without a rollback), `recovery` (RECOVER), `ddl` (CREATE, DROP), `merge_split`,
-//! `alter` (ALTER TABLE), `rebalance`, `colocation` (multi-table transactions), `gate`
-//! (transactions with DDL), `group_commit`, `commit` (the Raft command), `compactor` (its lease),
-//! `conditions` (what a checkpoint relies on), `adoption` (the shards of the last leader), `waiters`.
+//! (quarantine without a rollback), `lag` (slow views), `recovery` (RECOVER), `ddl` (CREATE, DROP),
+//! `merge_split`, `alter` (ALTER TABLE), `rebalance`, `colocation` (multi-table transactions),
+//! `gate` (transactions with DDL), `group_commit`, `commit` (the Raft command), `compactor` (its
+//! lease), `conditions` (what a checkpoint relies on), `adoption` (the shards of the last leader),
+//! `waiters`.
 
 mod adoption;
 mod alter;
@@ -33,6 +34,7 @@ mod domain;
 mod failure;
 mod gate;
 mod group_commit;
+mod lag;
 mod merge_split;
 mod messages;
 mod rebalance;
@@ -111,6 +113,7 @@ pub struct BarrierCoordinator {
     colocations: BTreeMap<OpId, ColocateOp>,
     alters: BTreeMap<OpId, AlterOp>,
     gates: BTreeMap<OpId, GateOp>,
+    lagging: lag::LaggingJobs,
     /// When to check next for rebalancing.
     balance_at_us: Option<u64>,
     drain_waiters: Vec<rebalance::NodeDrainWaiter>,
@@ -174,6 +177,7 @@ impl BarrierCoordinator {
             colocations: BTreeMap::new(),
             alters: BTreeMap::new(),
             gates: BTreeMap::new(),
+            lagging: lag::LaggingJobs::default(),
             balance_at_us: None,
             drain_waiters: Vec::new(),
             colocation_leases: Vec::new(),
@@ -204,6 +208,7 @@ impl BarrierCoordinator {
             let upstream = placement::upstream_jobs(&state.catalog, job);
             let is_running = |id: &JobId| {
                 state.catalog.jobs.get(id).is_some_and(|job| job.status == JobStatus::Running)
+                    && !state.catalog.lagging.contains_key(id)
             };
             if job.status == JobStatus::Creating
                 && !(job.options.is_background && upstream.iter().all(is_running))
@@ -227,6 +232,8 @@ impl BarrierCoordinator {
             entry.ends = state.generations.get(&job.id).cloned().unwrap_or_default();
             if let JobStatus::Quarantined { reason } = &job.status {
                 entry.quarantined = Some(reason.clone());
+            } else if state.catalog.lagging.contains_key(&job.id) {
+                self.lagging.resume(job.id);
             } else {
                 running.insert(job.id);
             }
@@ -379,6 +386,7 @@ impl BarrierCoordinator {
             self.advance_alters();
             self.advance_gates();
             self.advance_moves();
+            self.advance_lagging();
             let ids: Vec<DomainId> = self.domains.marked().map(|(id, _)| *id).collect();
             for id in ids {
                 self.advance_domain(id);
@@ -413,13 +421,14 @@ impl BarrierCoordinator {
             .chain(self.alter_deadline_us())
             .chain(self.gate_deadline_us())
             .chain(self.moves_deadline_us())
+            .chain(self.lagging.deadline_us(self.now.mono_us))
             .chain(self.linger_until_us)
             .chain((!self.adoption.is_decided()).then(|| self.compute_nodes.complete_at_us()))
             .min()
     }
 
     fn start_shutdown(&mut self, ticket: ReplyTicket) {
-        for domain in self.domains.values_mut().filter(|d| d.is_running()) {
+        for domain in self.domains.values_mut().filter(|d| d.is_running() && !d.is_apart) {
             domain.requested |= domain.dirty || domain.active();
             // Pending creates are abandoned, so their holds must not block the final checkpoint.
             if domain.flow == BarrierFlow::Held {
@@ -435,7 +444,10 @@ impl BarrierCoordinator {
 
     fn advance_shutdown(&mut self) {
         let Some(ShutdownPhase::Draining(ticket)) = self.stopping else { return };
-        let busy = self.domains.values().any(|d| d.is_running() && (d.requested || !d.drained()));
+        let busy = self
+            .domains
+            .values()
+            .any(|d| d.is_running() && !d.is_apart && (d.requested || !d.drained()));
         if busy || self.in_flight.is_some() || self.domains.values().any(|d| d.builds > 0) {
             return;
         }
@@ -482,7 +494,10 @@ impl BarrierCoordinator {
             let domain = job.domain.and_then(|d| self.domains.get(&d));
             let newest =
                 domain.filter(|d| d.is_running() && d.stalled.is_none()).map(|_| job.last_barrier);
-            let behind = job.frontier.behind_ms(newest, now_ms);
+            let behind = match self.catalog.lag_of(*id) {
+                Some(lag) => now_ms.saturating_sub(lag.as_of_ms),
+                None => job.frontier.behind_ms(newest, now_ms),
+            };
             (behind > 0).then_some((*id, behind as f64 / 1e3))
         })
     }
@@ -491,7 +506,7 @@ impl BarrierCoordinator {
     pub fn is_ready(&self) -> bool {
         self.halted.is_none()
             && self.schedule.not_running.is_empty()
-            && self.domains.marked().all(|(_, domain)| domain.is_running())
+            && self.domains.marked().all(|(_, domain)| domain.is_running() || domain.is_apart)
     }
 
     /// The error that halted the coordinator, if any.

@@ -102,7 +102,8 @@ impl BarrierCoordinator {
                 &self.compute_nodes.usable(),
             )
         };
-        let is_settled = |(_, domain): &(&DomainId, &BarrierDomain)| domain.is_running();
+        let is_settled =
+            |(_, domain): &(&DomainId, &BarrierDomain)| domain.is_running() && !domain.is_apart;
         let found =
             self.domains.iter().filter(is_settled).find(|(_, domain)| would_gain(domain))?;
         found.1.jobs.first().copied()

@@ -34,6 +34,7 @@ impl BarrierCoordinator {
             .iter()
             .filter(|(_, j)| j.quarantined.is_some() && j.domain.is_none())
             .map(|(id, _)| *id)
+            .filter(|id| !self.catalog.lagging.contains_key(id))
             .collect();
         loop {
             let has_missed = |id: &JobId| {

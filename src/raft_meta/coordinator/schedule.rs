@@ -54,7 +54,8 @@ impl BarrierCoordinator {
             set_member(
                 &mut schedule.not_running,
                 id,
-                domain.is_some_and(|domain| domain.phase != DomainPhase::Running),
+                domain
+                    .is_some_and(|domain| domain.phase != DomainPhase::Running && !domain.is_apart),
             );
         }
     }

@@ -67,7 +67,7 @@ impl BarrierCoordinator {
 
     pub(super) fn flush(&mut self, ticket: ReplyTicket) {
         let mut missing = 0;
-        for domain in self.domains.values_mut().filter(|d| d.is_running()) {
+        for domain in self.domains.values_mut().filter(|d| d.is_running() && !d.is_apart) {
             domain.requested = true;
             domain.request_tickets.push(ticket);
             missing += 1;

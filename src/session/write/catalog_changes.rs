@@ -79,7 +79,9 @@ pub(crate) fn swapped_jobs(committed: &Catalog, changes: &[CatalogChange]) -> BT
     let relations = |change: &CatalogChange| match change {
         CatalogChange::Rewire { relation, graphs: Some(_) } => vec![relation.id],
         CatalogChange::Supersede { pairs } => {
-            pairs.iter().flat_map(|(old, new)| [*old, *new]).filter(has_feed).collect()
+            // A lagging view commits nothing after its swap, so that need not wait for it.
+            let is_current = |id: &ObjectId| !committed.lagging.contains_key(&(*id).into());
+            pairs.iter().flat_map(|(old, new)| [*old, *new]).filter(has_feed).filter(is_current).collect()
         }
         _ => Vec::new(),
     };

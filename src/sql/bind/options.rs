@@ -3,6 +3,7 @@
 use crate::parse::{CreateViewTree, GrantTargets, ObjectTree, PrivilegeTree, StatementTree, parse};
 use crate::statement::ParsedStatement;
 use eddyline_protocol::delay::FRESHNESS;
+use eddyline_protocol::lag::MAY_LAG;
 use eddyline_protocol::{Relation, RelationKind};
 use sqlparser::ast::{FunctionSecurity, Statement};
 use std::time::Duration;
@@ -23,6 +24,8 @@ pub struct ViewOptions {
     /// See [`super::stored_names`].
     pub search_path: Option<String>,
     pub freshness: Option<Duration>,
+    /// See [`eddyline_protocol::Catalog::may_lag`].
+    pub may_lag: Option<bool>,
 }
 
 /// A boolean as PostgreSQL's options spell it.
@@ -54,6 +57,11 @@ impl ViewOptions {
             is_security_invoker: is_on(SECURITY_INVOKER),
             is_security_barrier: is_on(SECURITY_BARRIER),
             search_path: tree.options.get(SEARCH_PATH).cloned(),
+            may_lag: tree
+                .options
+                .get(MAY_LAG)
+                .filter(|_| tree.materialized)
+                .and_then(|text| boolean(text)),
             freshness: tree
                 .options
                 .get(FRESHNESS)
@@ -67,7 +75,7 @@ impl ViewOptions {
             return ViewOptions::default();
         }
         let text = view.definition.to_lowercase();
-        if !text.contains("security_") && !text.contains(SEARCH_PATH) && !text.contains(FRESHNESS) {
+        if !["security_", SEARCH_PATH, FRESHNESS, MAY_LAG].iter().any(|name| text.contains(name)) {
             return ViewOptions::default();
         }
         match parse(&view.definition).unwrap_or_default().first().map(|parsed| &parsed.tree) {
@@ -88,7 +96,10 @@ fn ignored_of_view(tree: &CreateViewTree) -> Vec<String> {
             "option \"{name}\" is ignored: a materialized view is computed with its owner's \
              privileges"
         )),
-        SECURITY_BARRIER | SECURITY_INVOKER => boolean(value)
+        MAY_LAG if !tree.materialized => {
+            Some(format!("option \"{name}\" is ignored: the view is not materialized"))
+        }
+        SECURITY_BARRIER | SECURITY_INVOKER | MAY_LAG => boolean(value)
             .is_none()
             .then(|| format!("option \"{name}\" is ignored: its value is not a boolean")),
         _ => Some(format!("option \"{name}\" is ignored: it has no effect on a view")),

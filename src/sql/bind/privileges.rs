@@ -251,6 +251,7 @@ fn check_change(binder: &Binder<'_>, change: &CatalogChange) -> Result<()> {
         | CatalogChange::Advisory(_)
         | CatalogChange::Store(_)
         | CatalogChange::Spend(_)
+        | CatalogChange::Lag(_)
         | CatalogChange::ExpirePredecessors(_)
         | CatalogChange::Drop(_)
         | CatalogChange::Expect { .. }

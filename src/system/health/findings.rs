@@ -306,7 +306,10 @@ impl OwnFindings {
                     (JobStatus::Creating, ..) | (_, Some(RelationFault::Copying), _) => {
                         (reason::BACKFILL, relation.created_ms, None)
                     }
-                    _ => continue,
+                    _ => match catalog.lag_of(job.id) {
+                        Some(lag) => (reason::FELL_BEHIND, lag.as_of_ms, None),
+                        None => continue,
+                    },
                 };
             let finding = HealthFinding::new(reason, relation.id, since, now).with_error(error);
             self.add(
@@ -339,7 +342,7 @@ impl OwnFindings {
             let slowest = LazyCell::new(|| {
                 slowest_job(&domain, &shards).filter(|job| catalog.relations.contains_key(job))
             });
-            for job in domain.jobs.iter().copied() {
+            for job in domain.jobs.iter().copied().filter(|job| catalog.lag_of(*job).is_none()) {
                 let newest = *domain.skipped.get(&job).unwrap_or(&domain.epoch);
                 let behind = frontiers
                     .jobs

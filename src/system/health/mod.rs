@@ -43,7 +43,7 @@ impl ObjectHealth {
         self.worst.as_ref().filter(|worst| {
             worst.reason.status > HealthStatus::Lagging
                 || self.lag_ms > self.target_ms
-                || worst.reason == reason::COMPACTION
+                || [reason::COMPACTION, reason::FELL_BEHIND].contains(&worst.reason)
         })
     }
 

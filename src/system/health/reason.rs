@@ -46,6 +46,7 @@ reasons! {
     MODEL_SLOW, "model_slow", Lagging, "waits for a model", "Check the endpoint's response time and rate limit.";
     FUNCTION_BACKLOG, "function_backlog", Lagging, "has rows that waited for a function", "Wait until it has caught up, or make the function faster.";
     PROCESSING, "processing", Lagging, "is slow to process its input", "Find its bottleneck in eddy_catalog.usage.";
+    FELL_BEHIND, "fell_behind", Lagging, "has fallen behind its inputs", "Wait until it has caught up, or make its query cheaper.";
     BACKFILL, "backfill", Lagging, "is loading existing rows", "Follow its progress in eddy_catalog.jobs or eddy_catalog.cdc_tables.";
     WATERMARK, "watermark", Lagging, "holds the watermark back", "Find the split in eddy_catalog.watermarks; set watermark.idle_timeout.";
     STORE_SLOW, "store_slow", Lagging, "waits for checkpoint uploads", "Check the object store's response time, and eddy_catalog.object_store.";

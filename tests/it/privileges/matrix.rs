@@ -166,6 +166,7 @@ const CHANGES: &[(&str, &str, Rule)] = &[
     ("Advisory", "", Internal),
     ("Store", "", Internal),
     ("Spend", "", Internal),
+    ("Lag", "", Internal),
     (
         "SetBackfillRateLimit",
         "ALTER MATERIALIZED VIEW private.copy SET backfill_rate_limit = 1",
@@ -332,6 +333,7 @@ const TABLES: &[(&str, Visible)] = &[
     ("nodes", Visible::All),
     ("sessions", Visible::Rows("\"user\" = 'u'")),
     ("settings", Visible::All),
+    ("memory", Visible::Rows("role IS NULL OR role = 'u'")),
     ("audit", Visible::Rows("\"user\" = 'u'")),
     ("tokens", Visible::Rows("\"user\" = 'u'")),
 ];
@@ -514,6 +516,7 @@ async fn every_route_has_a_rule_that_holds() {
 async fn every_catalog_table_has_a_rule_and_shows_no_hidden_value() {
     let fixture = Fixture::start().await;
     let (root, u) = (&fixture.root, login(&fixture.server, "u", "u").await.unwrap());
+    let _plan_of_root = root.prepare("SELECT 1").await.unwrap();
     let own = rows(
         root,
         "SELECT table_name FROM information_schema.tables WHERE table_schema = 'eddy_catalog'",

@@ -1,0 +1,200 @@
+"""A slow view falls behind, stays consistent, says so, and catches up."""
+
+import random
+import time
+
+import pytest
+
+from harness import state, texts, until
+
+pytestmark = pytest.mark.cluster_full
+
+# A negative argument is a time in Unix seconds, until which the call takes 300 ms.
+SLOW = """CREATE FUNCTION slow(x bigint) RETURNS bigint LANGUAGE javascript AS $$
+const end = Math.min(Date.now() + 300, -Number(x) * 1000);
+while (Date.now() < end) {}
+return x $$"""
+STATUS = "SELECT status FROM eddy_catalog.jobs WHERE name = '{}'"
+
+
+def stall(server, seconds, first=-1000):
+    """Commits rows that keep `slow` busy for about that long."""
+    until_time = int(time.time()) + seconds + 1
+    server.run(
+        f"INSERT INTO t SELECT n, 0, -{until_time} FROM generate_series({first}, {first + 199}) n"
+    )
+
+
+def status(server, name="v"):
+    return server.rows(STATUS.format(name))[0][0]
+
+
+def catch_up(server, name="v"):
+    server.expect(STATUS.format(name), [("running",)])
+
+
+def noticed(connection, query):
+    notices = []
+    handler = lambda notice: notices.append(notice.message_primary)  # noqa: E731
+    connection.add_notice_handler(handler)
+    rows = texts(connection, query)
+    connection.remove_notice_handler(handler)
+    return rows, notices
+
+
+@pytest.fixture
+def ann(secured):
+    secured.run(
+        SLOW,
+        "CREATE TABLE t (id int PRIMARY KEY, k int, x bigint)",
+        "INSERT INTO t VALUES (1, 1, 10), (2, 2, 20)",
+        "GRANT SELECT ON t TO ann",
+    )
+    connection = secured.login("ann")
+    connection.execute("SET search_path = own, public")
+    connection.execute("CREATE MATERIALIZED VIEW v AS SELECT id, k, slow(x) x FROM t")
+    return connection
+
+
+def assert_current(server, view="own.v", query="TABLE t"):
+    assert sorted(server.rows(f"TABLE {view}")) == sorted(server.rows(query))
+
+
+@pytest.mark.cluster_sample
+def test_writers_do_not_wait_for_the_view_of_another_role(secured, ann):
+    secured.run("CREATE MATERIALIZED VIEW mine AS SELECT count(*) FROM t")
+    stall(secured, 5)
+    secured.run("UPDATE t SET x = 11 WHERE id = 1", "DELETE FROM t WHERE id = 2", "FLUSH")
+    assert secured.rows("TABLE mine") == [("201",)]
+    rows, [warning] = noticed(ann, "SELECT x FROM v ORDER BY id")
+    assert rows == [("10",), ("20",)]
+    assert warning.startswith('materialized view "v" is lagging; its rows are as of 20')
+    assert (status(secured), status(secured, "mine")) == ("lagging", "running")
+    health = "SELECT name, status, reason FROM eddy_catalog.health WHERE status <> 'healthy'"
+    secured.expect(health, [("v", "lagging", "fell_behind")])
+    catch_up(secured)
+    secured.run("INSERT INTO t VALUES (3, 3, 30)")
+    assert_current(secured)
+    assert noticed(ann, "SELECT x FROM v WHERE id = 3") == ([("30",)], [])
+
+
+@pytest.mark.parametrize(("option", "expected"), [("", "running"), ("true", "lagging")])
+def test_a_view_of_the_same_role_lags_only_if_it_is_declared_so(
+    secured, ann, option, expected
+):
+    create = "CREATE OR REPLACE MATERIALIZED VIEW {} AS SELECT id, k, slow(x) x FROM t"
+    assert state(ann, create.format("w WITH (may_lag = false)")) == "42501"
+    secured.run(create.format("w" + (option and f" WITH (may_lag = {option})")))
+    secured.run(create.format("own.v WITH (may_lag = false)"))
+    stall(secured, 3)
+    assert (status(secured, "w"), status(secured)) == (expected, "running")
+    assert_current(secured)
+    catch_up(secured, "w")
+    assert_current(secured, "w")
+
+
+VIEWS = {
+    "joined": "SELECT v.id, v.x, u.y FROM v JOIN u ON u.k = v.k",
+    "sums": "SELECT k, count(*) n, sum(x) s FROM v GROUP BY k",
+    "best": "SELECT id, x FROM v ORDER BY x DESC, id LIMIT 3",
+    "missing": "SELECT id FROM t EXCEPT ALL SELECT id FROM v",
+    "events": "SELECT k, count(*) FROM log WHERE k IN (SELECT k FROM v) GROUP BY k",
+    "kinds": "SELECT bag.k, v.id FROM bag JOIN v ON v.id = bag.k",
+}
+
+
+def change(generator):
+    key, other = generator.randrange(1, 30), generator.randrange(5)
+    return generator.choice(
+        [
+            f"INSERT INTO t VALUES ({key}, {other}, {key * other}) ON CONFLICT (id) DO UPDATE SET k = excluded.k",
+            f"UPDATE t SET x = x + 1 WHERE k = {other} AND id > 0",
+            f"DELETE FROM t WHERE id = {key}",
+            f"INSERT INTO u VALUES ({other}, {key}); INSERT INTO log VALUES ({other})",
+            f"DELETE FROM u WHERE y % 5 = {other}",
+        ]
+    )
+
+
+@pytest.mark.parametrize(
+    "event", ["nothing", "kill", "VACUUM FULL", "TRUNCATE t", "ALTER TABLE t ADD z int"]
+)
+def test_readers_lag_together_and_are_consistent(secured, ann, event):
+    secured.run(
+        "CREATE TABLE u (k int, y int); CREATE TABLE log (k int) APPEND ONLY",
+        "CREATE MATERIALIZED VIEW bag AS SELECT k FROM u UNION ALL SELECT k FROM log",
+        "GRANT SELECT ON u, log, bag TO ann",
+    )
+    for name, query in VIEWS.items():
+        ann.execute(f"CREATE MATERIALIZED VIEW {name} AS {query}")
+    ann.execute("CREATE INDEX ON v (k)")
+    generator = random.Random(event)
+    secured.run(*(change(generator) for _ in range(20)))
+    stall(secured, 4)
+    secured.run(*(change(generator) for _ in range(20)))
+    assert {status(secured, name) for name in VIEWS} == {"lagging"}
+    if event == "kill":
+        secured.restart()
+    elif event != "nothing":
+        secured.run(event)
+    secured.run("SET search_path = own, public")
+
+    def has_caught_up():
+        secured.run(change(generator))
+        sums = f"SELECT count(*) FROM (TABLE sums EXCEPT ({VIEWS['sums']})) x"
+        assert secured.rows(f"SELECT count(*), ({sums}) FROM missing") == [("0", "0")]
+        return status(secured) == "running"
+
+    until(has_caught_up, True)
+    secured.run(*(change(generator) for _ in range(5)))
+    assert_current(secured, "v", "SELECT id, k, x FROM t")
+    for name, query in VIEWS.items():
+        assert_current(secured, name, query)
+
+
+def test_a_lagging_view_can_be_replaced_or_dropped(secured, ann):
+    ann.execute("CREATE MATERIALIZED VIEW w AS SELECT slow(x) FROM t")
+    stall(secured, 600)
+    assert (status(secured), status(secured, "w")) == ("lagging", "lagging")
+    ann.execute("DROP MATERIALIZED VIEW w")
+    ann.execute("CREATE OR REPLACE MATERIALIZED VIEW v AS SELECT * FROM t")
+    assert status(secured) == "running"
+    assert_current(secured)
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "CREATE MATERIALIZED VIEW w AS TABLE own.v",
+        "SET allow_state_loss = on; ALTER TABLE t ALTER k TYPE bigint",
+        "ALTER MATERIALIZED VIEW own.v SET PARALLELISM = 3",
+    ],
+)
+def test_a_statement_that_needs_the_view_waits_for_it(secured, ann, statement):
+    stall(secured, 3)
+    secured.run("DELETE FROM t WHERE id = 1", statement, "INSERT INTO t VALUES (3, 3, 3)")
+    assert_current(secured)
+    assert_current(secured, "w" if " w " in statement else "own.v")
+
+
+@pytest.mark.full
+def test_a_large_commit_does_not_wait_and_is_caught_up_in_parts(limited):
+    limited.run(
+        SLOW,
+        "CREATE TABLE t (id int PRIMARY KEY, k text, x bigint)",
+        "CREATE MATERIALIZED VIEW v WITH (may_lag = true) AS SELECT id, k, slow(x) x FROM t",
+    )
+    limited.run(
+        f"INSERT INTO t SELECT n, repeat(md5(n::text), 300), -{int(time.time()) + 30}"
+        " FROM generate_series(1, 60000) n"
+    )
+    assert status(limited) == "lagging"
+
+    def has_caught_up():
+        assert limited.rows("SELECT count(*) FROM v")[0][0] in ("0", "60000")
+        return status(limited) == "running"
+
+    until(has_caught_up, True)
+    assert limited.rows("SELECT count(*) FROM v JOIN t USING (id, x)") == [("60000",)]
+    print(f"peak: {limited.resident_peak() >> 20} MiB")
+    assert limited.resident_peak() < 1.15 * (512 << 20)
