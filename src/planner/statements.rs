@@ -118,7 +118,7 @@ pub(crate) fn bind_create(binder: &Binder<'_>, tree: &CreateTree) -> Result<Boun
 
 fn bind_sql(binder: &Binder<'_>, statement: &Statement) -> Result<BoundStatement> {
     match statement {
-        Statement::Query(query) if !dml::modifies(query) => {
+        Statement::Query(query) if !dml::has_steps(query) => {
             Ok(BoundStatement::Query(Box::new(query::client::bind_query(binder, query)?)))
         }
         Statement::Query(_)

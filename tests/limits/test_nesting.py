@@ -123,3 +123,19 @@ def test_a_timeout_ends_parsing(client):
     client.execute("SET statement_timeout = 1")
     # The syntax error at its end is never reached.
     assert state(client, "SELECT 1 IN (" + "abs(1), " * 50000 + "1 2)") == "57014"
+
+
+@pytest.mark.parametrize(
+    ("step", "expected"),
+    [
+        ("SELECT a.i + b.i AS i FROM @ a, @ b", 2**20),
+        ("SELECT i FROM @ UNION SELECT i + 1 FROM @", 21),
+        ("SELECT i + (SELECT max(i) FROM @) AS i FROM @ ORDER BY 1", 2**20),
+    ],
+)
+def test_steps_of_with_that_read_the_last_one_twice(client, step, expected):
+    steps = "".join(f", s{n + 1} AS ({step.replace('@', f's{n}')})" for n in range(20))
+    query = f"WITH s0 AS (SELECT i FROM t WHERE i = %s){steps} SELECT max(i) FROM s20"
+    client.execute("BEGIN READ ONLY")
+    assert client.execute(query, [1]).fetchall() == [(expected,)]
+    client.execute("ROLLBACK")

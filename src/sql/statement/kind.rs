@@ -86,6 +86,9 @@ impl BoundStatement {
                 DmlKind::Delete => StatementKind::Delete,
             },
             Self::InsertRows { .. } => StatementKind::Insert,
+            Self::Compound(steps) if steps.modifications().next().is_none() => {
+                StatementKind::Select
+            }
             Self::Compound(_) => StatementKind::Update,
             Self::Ddl(ddl) if ddl.tag.starts_with("DROP") => StatementKind::Drop,
             Self::CreateRelation(_)

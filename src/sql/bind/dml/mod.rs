@@ -148,7 +148,13 @@ pub fn modifies(query: &Query) -> bool {
             .any(|cte| modification_in(&cte.query).is_some())
 }
 
-/// Binds a statement that changes rows, or a query with one in its WITH clause.
+/// Whether a query is a statement of several steps.
+pub fn has_steps(query: &Query) -> bool {
+    modifies(query)
+        || query.with.as_ref().is_some_and(|with| !super::query::shared_queries(with).is_empty())
+}
+
+/// Binds a statement that changes rows, or a query that [has steps](has_steps).
 pub fn bind_modifying(binder: &Binder<'_>, statement: &Statement) -> Result<BoundStatement> {
     let (with, main) = match statement {
         Statement::Query(query) => {

@@ -1,5 +1,5 @@
 //! WITH and WITH RECURSIVE. A common table expression is bound once, and its plan is copied to each
-//! reference.
+//! reference. Where the copies would multiply, it becomes a step of its statement.
 
 use super::from::renamed;
 use super::scope::ScopeColumn;
@@ -19,12 +19,14 @@ use eddyline_types::ErrorCause;
 use eddyline_types::numeric::{NUMERIC, NumberType};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, SetExpr, SetOperator, SetQuantifier};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 /// Plan nodes of one common table expression, with the copies of those that it reads.
 const MAX_NODES: usize = 20_000;
+/// A WITH clause whose queries would be copied more often into one another computes them once.
+const MAX_COPIES: usize = 256;
 
 pub struct CommonTable {
     name: String,
@@ -43,9 +45,9 @@ fn misplaced(error: Error, name: &str, fault: &str) -> Error {
     if is_own { invalid_recursion(format!("recursive query \"{name}\" {fault}")) } else { error }
 }
 
-/// The unqualified relation names in a query.
-fn mentioned(query: &ast::Query) -> BTreeSet<String> {
-    struct Names(BTreeSet<String>);
+/// The unqualified relation names in a query, with repeats.
+fn mentioned(query: &ast::Query) -> Vec<String> {
+    struct Names(Vec<String>);
     impl ast::Visitor for Names {
         type Break = ();
         fn pre_visit_relation(&mut self, relation: &ast::ObjectName) -> ControlFlow<()> {
@@ -55,9 +57,25 @@ fn mentioned(query: &ast::Query) -> BTreeSet<String> {
             ControlFlow::Continue(())
         }
     }
-    let mut names = Names(BTreeSet::new());
+    let mut names = Names(Vec::new());
     let _ = walk(query, &mut names);
     names.0
+}
+
+/// The queries of a WITH clause that several others read, if copying them is too costly.
+pub fn shared_queries(with: &ast::With) -> BTreeSet<String> {
+    let (mut copies, mut read, mut shared) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
+    for item in &with.cte_tables {
+        let mut own = 0usize;
+        for name in mentioned(&item.query) {
+            let Some(inner) = copies.get(&name) else { continue };
+            own = own.saturating_add(*inner).saturating_add(1);
+            shared.extend(read.replace(name));
+        }
+        copies.insert(folded(&item.alias.name), own);
+    }
+    let is_costly = copies.values().any(|count| *count > MAX_COPIES + with.cte_tables.len());
+    if is_costly { shared } else { BTreeSet::new() }
 }
 
 /// The items of WITH RECURSIVE, each after those that it reads, and whether it mentions itself.
@@ -66,7 +84,7 @@ fn by_dependency(items: &[ast::Cte]) -> Vec<(&ast::Cte, bool)> {
         items.iter().map(|item| (item, folded(&item.alias.name), mentioned(&item.query))).collect();
     let mut sorted = Vec::new();
     while !pending.is_empty() {
-        let is_ready = |(_, own, reads): &(_, String, BTreeSet<String>)| {
+        let is_ready = |(_, own, reads): &(_, String, Vec<String>)| {
             pending.iter().all(|(_, name, _)| name == own || !reads.contains(name))
         };
         let (item, name, reads) = pending.remove(pending.iter().position(is_ready).unwrap_or(0));
@@ -98,7 +116,11 @@ fn is_volatile(plan: &LogicalPlan) -> bool {
 
 impl QueryBinder<'_> {
     pub fn with(&mut self, with: Option<&ast::With>) -> Result<()> {
-        let Some(ast::With { with_token: _, recursive, cte_tables }) = with else { return Ok(()) };
+        let Some(with @ ast::With { with_token: _, recursive, cte_tables }) = with else {
+            return Ok(());
+        };
+        let is_top = self.steps.is_some() && self.nesting == 1;
+        let shared = if is_top { shared_queries(with) } else { BTreeSet::new() };
         let outer = self.ctes.len();
         let items = if *recursive {
             by_dependency(cte_tables)
@@ -121,7 +143,6 @@ impl QueryBinder<'_> {
                     alias,
                 ));
             }
-            let is_top = self.steps.is_some() && self.nesting == 1;
             let name = folded(&alias.name);
             if self.ctes[outer..].iter().any(|earlier| earlier.name == name) {
                 return Err(self.locate(
@@ -154,7 +175,9 @@ impl QueryBinder<'_> {
                 if rows.plan.has(|_| nodes.next().is_none()) {
                     return Err(crate::parse::too_deep());
                 }
-                if is_top && self.inference.shares_volatile && is_volatile(&rows.plan) {
+                if shared.contains(&name)
+                    || is_top && self.inference.shares_volatile && is_volatile(&rows.plan)
+                {
                     rows.plan = self.materialized(rows.plan.clone())?;
                 }
             }

@@ -33,6 +33,8 @@ pub use from::scan;
 pub(crate) use statement::locked_rows;
 pub use statement::{PlannedQuery, bind_select, bind_text, parse_query};
 
+pub(super) use ctes::shared_queries;
+
 use super::expr::{FunctionFrame, TypeDetail, TypedExpr};
 use super::{Binder, output};
 use arrow::datatypes::DataType;
