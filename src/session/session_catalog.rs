@@ -169,10 +169,25 @@ impl SessionCatalog {
 
     /// In a dry run, adds a relation as if it had been built.
     pub fn simulate(&self, new: &eddyline_raft_meta::command::NewRelation) -> Result<ObjectId> {
-        let mut draft = self.draft.lock();
+        let draft = &mut *self.refreshed();
         let simulated =
             draft.simulated.as_mut().ok_or_else(|| Error::internal("there is no dry run"))?;
         let (catalog, id) = eddyline_raft_meta::preview_relation(simulated, new)?;
+        // It is staged, so no change concerns it, and they need not be applied again.
+        if let Some(applied) =
+            draft.applied.as_mut().filter(|_| draft.conflict.is_none() && new.staging.is_some())
+        {
+            let stored = Arc::make_mut(&mut applied.stored);
+            for id in (id.0..=id.0 + new.sequences.len() as u32).map(ObjectId) {
+                if let Some(relation) = catalog.relations.get(&id) {
+                    stored.relations.insert(id, relation.clone());
+                }
+                stored.jobs.extend(catalog.jobs.get(&id.into()).map(|job| (job.id, job.clone())));
+                stored.staged.extend(new.staging.clone().map(|owner| (id, owner)));
+            }
+            stored.version += 1;
+            (applied.base, applied.projected) = (Some(catalog.clone()), None);
+        }
         *simulated = catalog;
         Ok(id)
     }

@@ -3,7 +3,7 @@
 use eddyline_ledger::MemoryKind;
 use eddyline_planner::deploy::{
     ApplyRequest, DefinedName, DefinitionReader, FileStatement, ObjectDefinition, StatementRole,
-    check_variables,
+    check_variables, likely_order,
 };
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::role::ROOT;
@@ -339,20 +339,17 @@ async fn define_all<'a>(
                 }
             }
             failed.extend(scoped.try_run(session, cancel).await.err().map(|error| (scoped, error)));
-            for id in session
-                .catalog()
-                .relations
-                .keys()
-                .rev()
-                .take_while(|id| !before.relations.contains_key(id))
-            {
-                origins.entry(*id).or_insert(scoped);
-            }
+            let catalog = session.catalog();
+            let is_new =
+                |id: &&ObjectId| !before.relations.contains_key(id) && !origins.contains_key(*id);
+            let new = Vec::from_iter(catalog.relations.keys().rev().take_while(is_new));
+            origins.extend(new.into_iter().map(|id| (*id, scoped)));
         }
         if failed.len() == open.len() {
             return Err(root_cause(&failed));
         }
-        open = failed.into_iter().map(|(scoped, _)| scoped).collect();
+        let again = Vec::from_iter(failed.iter().map(|(scoped, _)| &scoped.statement));
+        open = likely_order(&again).into_iter().map(|at| failed[at].0).collect();
     }
     Ok(origins)
 }

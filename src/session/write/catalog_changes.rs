@@ -81,7 +81,12 @@ pub(crate) fn swapped_jobs(committed: &Catalog, changes: &[CatalogChange]) -> BT
         CatalogChange::Supersede { pairs } => {
             // A lagging view commits nothing after its swap, so that need not wait for it.
             let is_current = |id: &ObjectId| !committed.lagging.contains_key(&(*id).into());
-            pairs.iter().flat_map(|(old, new)| [*old, *new]).filter(has_feed).filter(is_current).collect()
+            pairs
+                .iter()
+                .flat_map(|(old, new)| [*old, *new])
+                .filter(has_feed)
+                .filter(is_current)
+                .collect()
         }
         _ => Vec::new(),
     };

@@ -5,12 +5,14 @@ use eddyline_protocol::{Catalog, Relation};
 use eddyline_sql::bind::names::{folded, idents, quoted};
 use eddyline_sql::bind::stored_names::edited;
 use eddyline_sql::parse::{
-    AlterAction, ObjectTree, RoleTree, StatementTree, TransactionTree, parse_within, weight_of_text,
+    AlterAction, ObjectTree, RoleTree, StatementTree, TransactionTree, fold, parse_within,
+    weight_of_text,
 };
 use eddyline_sql::statement::{AdminCommand, ParsedStatement, TransactionStatement};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use sqlparser::ast::{ObjectName, Statement};
 use sqlparser::tokenizer::Token;
+use std::collections::BTreeMap;
 
 /// Starts the value of a variable that is not set. For a credential it means: as on the server.
 pub(super) const UNSET: &str = "\u{1}unset:";
@@ -186,6 +188,39 @@ pub struct FileStatement {
     pub origin: String,
     pub text: String,
     pub role: StatementRole,
+}
+
+/// The positions of statements, each after the definitions of the names among its words. That is
+/// only a guess, since a word may also be a column.
+pub fn likely_order(statements: &[&FileStatement]) -> Vec<usize> {
+    let mut definitions: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
+    for (at, statement) in statements.iter().enumerate() {
+        if let StatementRole::Definition(
+            DefinedName::Relation(parts) | DefinedName::Function(parts),
+        ) = &statement.role
+            && let Some(name) = parts.last()
+        {
+            definitions.entry(name).or_default().push(at);
+        }
+    }
+    let inputs = |at: usize| {
+        let words = tokens(&statements[at].text).into_iter().filter_map(|(token, _)| match token {
+            Token::Word(word) => Some(fold(&word.value, word.quote_style.is_some())),
+            _ => None,
+        });
+        Vec::from_iter(words.filter_map(|word| definitions.get(word.as_str())).flatten().copied())
+    };
+    let (mut order, mut is_seen) = (Vec::new(), vec![false; statements.len()]);
+    let mut open = Vec::from_iter((0..statements.len()).rev().map(|at| (at, false)));
+    while let Some((at, is_ready)) = open.pop() {
+        if is_ready {
+            order.push(at);
+        } else if !std::mem::replace(&mut is_seen[at], true) {
+            open.push((at, true));
+            open.extend(inputs(at).into_iter().rev().map(|input| (input, false)));
+        }
+    }
+    order
 }
 
 /// Replaces `:'name'`, `:"name"` and `:name`, as psql does.

@@ -11,7 +11,9 @@ mod tables;
 
 pub use definition::{DefinitionReader, ObjectDefinition};
 pub use eddyline_sql::statement::apply::ApplyRequest;
-pub use files::{DefinedName, FileStatement, StatementRole, check_variables, file_statements};
+pub use files::{
+    DefinedName, FileStatement, StatementRole, check_variables, file_statements, likely_order,
+};
 pub use migration::{MigrationPhase, MigrationStep};
 
 use eddyline_sql::parse::{TextPositions, fold};
