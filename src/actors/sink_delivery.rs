@@ -22,6 +22,7 @@ use eddyline_connect::{
 };
 use eddyline_env::backoff::Backoff;
 use eddyline_env::clock;
+use eddyline_ledger::{MemoryKind, MemoryLedger, MemoryOwner, MemoryReservation};
 use eddyline_protocol::cdc::AUTO_SCHEMA_CHANGE;
 use eddyline_protocol::fault::{RelationFault, TARGET_DIVERGED};
 use eddyline_protocol::plan::{SinkLog, SinkNode, change};
@@ -46,6 +47,8 @@ const READ_BATCH_CHANGES: usize = 100_000;
 const READ_BATCH_BYTES: usize = 32 << 20;
 /// The same for a writer that waits for large batches.
 const LINGER_BYTES: usize = 256 << 20;
+/// A batch is read, concatenated and encoded.
+const BATCH_COPIES: usize = 3;
 /// Rejected rows that may wait to be recorded.
 const MAX_UNRECORDED: usize = 1000;
 /// Doubles after each failure.
@@ -90,6 +93,7 @@ pub struct SinkDelivery {
     stats: Arc<SinkStats>,
     /// The positions of undelivered rows that have an error record. A retry rejects them again.
     recorded: Mutex<BTreeSet<i64>>,
+    memory: MemoryOwner,
 }
 
 /// An open writer and its position in the log.
@@ -122,6 +126,7 @@ impl SinkDelivery {
         };
         let (changes, progress) = (table(log.changes)?, table(log.progress)?);
         Ok(Some(SinkDelivery {
+            memory: MemoryLedger::global().owner(shard_registry.owner_of(node.relation.into())),
             shard_registry,
             relation: node.relation,
             node: node.clone(),
@@ -246,8 +251,10 @@ impl SinkDelivery {
                         .transpose()?;
                 }
                 _ => {
-                    lingering_since = None;
-                    let changes = self.read(target.next, batching).await?;
+                    let (changes, _held) = self.read(target.next, batching).await?;
+                    // What did not fit into the batch has lingered already.
+                    lingering_since
+                        .take_if(|_| changes.kinds.len() >= batching.rows.min(available as usize));
                     let mut given = 0;
                     // A writer that lingers gets whole batches: the rest waits for more.
                     while given < changes.kinds.len() && (given == 0 || batching.linger.is_zero()) {
@@ -332,7 +339,7 @@ impl SinkDelivery {
                 exact_end: batching.is_whole.then_some(end),
                 ..batching
             };
-            let mut batches = self.scan_log(target.next, limits).await?;
+            let (mut batches, _held) = self.scan_log(target.next, limits).await?;
             if !batching.takes_small_batches || batches.is_empty() {
                 batches = vec![compute::concat_batches(&self.changes.schema, &batches)?];
             }
@@ -605,15 +612,24 @@ impl SinkDelivery {
     }
 
     /// Committed changes from a position on, of which there is at least one.
-    async fn read(&self, from: i64, batching: SinkBatching) -> Result<SinkChanges> {
-        self.changes_of(
-            &compute::concat_batches(&self.changes.schema, &self.scan_log(from, batching).await?)?,
-            from,
-        )
+    async fn read(
+        &self,
+        from: i64,
+        batching: SinkBatching,
+    ) -> Result<(SinkChanges, MemoryReservation)> {
+        let (batches, held) = self.scan_log(from, batching).await?;
+        Ok((
+            self.changes_of(&compute::concat_batches(&self.changes.schema, &batches)?, from)?,
+            held,
+        ))
     }
 
-    /// The log's rows from a position on. No batch is empty.
-    async fn scan_log(&self, from: i64, batching: SinkBatching) -> Result<Vec<RecordBatch>> {
+    /// The log's rows from a position on; fewer while memory is short. No batch is empty.
+    async fn scan_log(
+        &self,
+        from: i64,
+        batching: SinkBatching,
+    ) -> Result<(Vec<RecordBatch>, MemoryReservation)> {
         let (limit, max_bytes) = match batching.exact_end {
             Some(end) => ((end - from) as usize, usize::MAX),
             None if batching.linger.is_zero() => (READ_BATCH_CHANGES, READ_BATCH_BYTES),
@@ -634,15 +650,24 @@ impl SinkDelivery {
         };
         let mut scan = snapshot.scan(self.changes.id, snapshot.committed(self.changes.id), options);
         let (mut batches, mut bytes) = (Vec::new(), 0);
+        let (ledger, mut held) = (self.memory.ledger(), self.memory.reservation(MemoryKind::Sink));
+        let plan = ledger.plan();
         while let Some(batch) = scan.next().await {
             let batch = batch?;
             bytes += slice_bytes(&batch);
             batches.extend((batch.num_rows() > 0).then_some(batch));
-            if bytes > max_bytes && batches.iter().map(RecordBatch::num_rows).sum::<usize>() > 1 {
+            held.record(bytes * BATCH_COPIES);
+            let is_full = bytes > max_bytes.min(plan.sink_batch_bytes())
+                || ledger.work_bytes() > plan.work_bytes() / 2
+                    && bytes > plan.sink_batch_bytes() / 16;
+            if is_full
+                && batching.exact_end.is_none()
+                && batches.iter().map(RecordBatch::num_rows).sum::<usize>() > 1
+            {
                 break;
             }
         }
-        Ok(batches)
+        Ok((batches, held))
     }
 
     /// The changes in rows of the log, which must begin at a position.

@@ -19,6 +19,8 @@ pub enum MemoryKind {
     Transaction,
     /// The engines of JavaScript functions.
     Function,
+    /// The changes that a sink is delivering.
+    Sink,
     /// The cached state of streaming operators.
     State,
     BlockCache,
@@ -26,7 +28,7 @@ pub enum MemoryKind {
 }
 
 impl MemoryKind {
-    pub const ALL: [MemoryKind; 12] = [
+    pub const ALL: [MemoryKind; 13] = [
         Self::Query,
         Self::Result,
         Self::Cursor,
@@ -36,6 +38,7 @@ impl MemoryKind {
         Self::Plan,
         Self::Transaction,
         Self::Function,
+        Self::Sink,
         Self::State,
         Self::BlockCache,
         Self::SharedBuffer,
@@ -53,6 +56,7 @@ impl MemoryKind {
             Self::Plan => "plan",
             Self::Transaction => "transaction",
             Self::Function => "function",
+            Self::Sink => "sink",
             Self::State => "state",
             Self::BlockCache => "block_cache",
             Self::SharedBuffer => "shared_buffer",

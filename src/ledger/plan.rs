@@ -75,6 +75,11 @@ impl MemoryPlan {
         self.limit / if has_shards { 16 } else { 8 }
     }
 
+    /// The changes that one sink reads from its log at once.
+    pub fn sink_batch_bytes(self) -> usize {
+        self.limit / 32
+    }
+
     /// The files that sinks are writing.
     pub fn sink_file_bytes(self) -> usize {
         self.limit / 8

@@ -9,12 +9,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl MetaState {
-    pub(crate) fn change_lag(&mut self, change: &LagChange) -> Result<ChangeOutcome, ChangeRejection> {
+    pub(crate) fn change_lag(
+        &mut self,
+        change: &LagChange,
+    ) -> Result<ChangeOutcome, ChangeRejection> {
         match change {
             LagChange::FallBehind { jobs, as_of_ms } => {
                 jobs.iter().for_each(|job| self.fall_behind(*job, *as_of_ms));
             }
-            LagChange::Advance(job, Some(_)) if self.catalog.staged.contains_key(&(*job).into()) => {
+            LagChange::Advance(job, Some(_))
+                if self.catalog.staged.contains_key(&(*job).into()) =>
+            {
                 return Err(concurrent("a lagging view was replaced".into()));
             }
             LagChange::Advance(job, lag) => self.set_lag(*job, lag.clone()),
@@ -23,7 +28,11 @@ impl MetaState {
     }
 
     /// A lagging view commits on its own, and feeds need its last commit to precede its swap.
-    pub(crate) fn check_swap_order(&self, old: ObjectId, new: ObjectId) -> Result<(), ChangeRejection> {
+    pub(crate) fn check_swap_order(
+        &self,
+        old: ObjectId,
+        new: ObjectId,
+    ) -> Result<(), ChangeRejection> {
         let committed = |id| Some(self.committed(self.catalog.relations.get(&id)?.table?));
         if self.catalog.lag_of(old.into()).is_some() && committed(old) > committed(new) {
             return Err(concurrent("a lagging view has advanced during its replacement".into()));

@@ -263,7 +263,7 @@ async fn queries_stream_large_values() {
         "SELECT lpad('x', 200000000)".into(),
         "SELECT replace(repeat('x', n), 'x', repeat('y', 5000)) FROM t WHERE id = 1".into(),
         "SELECT array_fill(repeat('x', n), ARRAY[n]) FROM t".into(),
-        format!("SELECT x, count(*) OVER () FROM {wide}"),
+        format!("SELECT max(x) OVER () FROM {wide}"),
     ] {
         limited.refuses(&sql).await;
     }

@@ -184,3 +184,59 @@ def test_a_top_n_reads_behind_its_head(tmp_path, key):
             assert sorted(server.rows(f"TABLE v{number}")) == sorted(server.rows(query))
         if step == 2:
             server.restart()
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT body, count(*) OVER () AS n FROM docs",
+        "SELECT body, 100 * count(*) OVER (PARTITION BY owner) AS n FROM docs",
+        "SELECT a.body, 20000 AS n FROM docs a JOIN docs b USING (id) WHERE a.body = b.body",
+    ],
+)
+def test_large_operators_of_a_query_spill(documents, query):
+    totals = f"SELECT min(n), sum(length(body)) FROM ({query} OFFSET 0) q"
+    assert documents.rows(totals) == [(str(DOCUMENTS), str(DOCUMENTS * 30080))]
+    assert_within_limit(documents)
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        "count(*) OVER ()",
+        "sum(n) OVER (PARTITION BY n / 7000)",
+        "percent_rank() OVER (PARTITION BY n % 3 ORDER BY n DESC)",
+        "count(*) FILTER (WHERE other IS NULL) OVER (PARTITION BY n / 10)",
+    ],
+)
+def test_a_spilled_window_equals_postgres(server, postgres, call):
+    rows = "SELECT n, nullif(n % 5, 0) other, repeat(md5(n::text), 50) body FROM generate_series(1, 20000) n"
+    windowed = f"SELECT n, body, {call} AS w FROM ({rows}) r OFFSET 0"
+    query = f"SELECT n, md5(body), w FROM ({windowed}) q WHERE n % 97 = 0 ORDER BY n"
+    assert server.rows(query) == postgres.rows(query)
+
+
+@pytest.mark.full
+def test_a_parquet_sink_of_wide_rows(documents, tmp_path):
+    documents.run(
+        f"CREATE SINK k FROM docs WITH (connector = 'file', path = '{tmp_path / 'out'}',"
+        " type = 'append-only', force_append_only = 'true') FORMAT PLAIN ENCODE PARQUET"
+    )
+    files = f"SELECT count(*) FROM read_parquet('{tmp_path / 'out'}/*.parquet')"
+    until(lambda: list(tmp_path.glob("out/*.parquet")), bool)
+    documents.expect(files, [(str(DOCUMENTS),)])
+    assert_within_limit(documents)
+
+
+@pytest.mark.full
+def test_a_join_whose_small_side_is_updated(documents):
+    documents.run(
+        "CREATE TABLE owners (id int PRIMARY KEY, name text)",
+        "INSERT INTO owners SELECT n, 'old' FROM generate_series(0, 99) n",
+        "CREATE MATERIALIZED VIEW v AS SELECT d.id, body, name FROM docs d JOIN owners o ON o.id = owner",
+    )
+    print(f"backfill: {documents.resident_peak() >> 20} MiB")
+    documents.run("UPDATE owners SET name = 'new'")
+    assert documents.rows("SELECT name, count(*) FROM v GROUP BY 1") == [("new", "20000")]
+    assert_within_limit(documents)

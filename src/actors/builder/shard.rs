@@ -231,7 +231,7 @@ impl ShardRegistry {
     }
 
     /// A compute node may get a job before its catalog entry.
-    fn owner_of(&self, job: JobId) -> OwnerName {
+    pub(crate) fn owner_of(&self, job: JobId) -> OwnerName {
         match self.config().catalog.borrow().relations.get(&job.into()) {
             Some(relation) => OwnerName::of_role(&relation.owner).with_object(&relation.name),
             None => OwnerName::default().with_object(&format!("job {job}")),

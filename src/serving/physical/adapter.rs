@@ -1,18 +1,22 @@
 //! A unary plan node that overrides its input's plan properties ("claims"), its execution, or both.
 
 use super::Plan;
+use arrow::array::RecordBatch;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Result, Statistics};
 use datafusion::execution::TaskContext;
 use datafusion::physical_expr::{EquivalenceProperties, LexOrdering, PhysicalExpr};
-use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricsSet};
+use datafusion::physical_plan::metrics::{
+    BaselineMetrics, ExecutionPlanMetricsSet, MetricsSet, SpillMetrics,
+};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{
     ChildStats, ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan,
     ExecutionPlanProperties, Partitioning, PlanProperties, ReplaceChildrenOptions,
     SendableRecordBatchStream, StatisticsArgs,
 };
-use futures::StreamExt;
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
 use std::fmt::Formatter;
 use std::sync::Arc;
 
@@ -22,11 +26,21 @@ pub(super) type ExecutePartition =
 
 /// Computes the output of one input batch, part by part. `None`: no part is left.
 pub(super) type OutputBatches =
-    Box<dyn FnMut() -> eddyline_types::Result<Option<arrow::array::RecordBatch>> + Send>;
+    Box<dyn FnMut() -> eddyline_types::Result<Option<RecordBatch>> + Send>;
 
 /// Makes the function that one partition applies to each of its input batches.
-pub(super) type FlatMap = Arc<
-    dyn Fn() -> Box<dyn FnMut(arrow::array::RecordBatch) -> OutputBatches + Send> + Send + Sync,
+pub(super) type FlatMap =
+    Arc<dyn Fn() -> Box<dyn FnMut(RecordBatch) -> OutputBatches + Send> + Send + Sync>;
+
+/// Computes the output of one partition from all its input.
+pub(super) type StreamMap = Arc<
+    dyn Fn(
+            SendableRecordBatchStream,
+            Arc<TaskContext>,
+            SpillMetrics,
+        ) -> BoxStream<'static, Result<RecordBatch>>
+        + Send
+        + Sync,
 >;
 
 #[derive(Clone)]
@@ -37,6 +51,8 @@ enum AdapterMode {
     Wraps(ExecutePartition),
     /// Does the work of this operator, and is shown as it.
     Replaces(Plan, FlatMap),
+    /// The same for an operator that holds rows.
+    Buffers(Plan, StreamMap),
 }
 
 /// The node that our physical rewrites insert.
@@ -68,7 +84,7 @@ impl AdapterExec {
                 only(claims, input.output_partitioning().clone())
             }
             AdapterMode::Wraps(_) => input.properties().clone(),
-            AdapterMode::Replaces(original, _) => {
+            AdapterMode::Replaces(original, _) | AdapterMode::Buffers(original, _) => {
                 let partitioning = Partitioning::UnknownPartitioning(
                     input.output_partitioning().partition_count(),
                 );
@@ -98,6 +114,12 @@ impl AdapterExec {
     pub fn standing_in(original: Plan, input: Plan, flat_map: FlatMap) -> Plan {
         let properties = original.properties().clone();
         Self::with_properties(input, AdapterMode::Replaces(original, flat_map), properties)
+    }
+
+    /// The same for an operator that needs more than one batch at a time.
+    pub fn buffering(original: Plan, input: Plan, map: StreamMap) -> Plan {
+        let properties = original.properties().clone();
+        Self::with_properties(input, AdapterMode::Buffers(original, map), properties)
     }
 
     fn flat_mapped(
@@ -144,8 +166,9 @@ pub(super) fn shown(plan: &Plan) -> &Plan {
 
 /// Whether a node only passes the rows of its input on.
 pub(crate) fn is_transparent(plan: &dyn ExecutionPlan) -> bool {
-    plan.downcast_ref::<AdapterExec>()
-        .is_some_and(|adapter| !matches!(adapter.role, AdapterMode::Replaces(..)))
+    plan.downcast_ref::<AdapterExec>().is_some_and(|adapter| {
+        matches!(adapter.role, AdapterMode::Claims(_) | AdapterMode::Wraps(_))
+    })
 }
 
 /// Whether a node replaces a set-returning function whose arguments have side effects.
@@ -173,7 +196,9 @@ impl std::fmt::Debug for AdapterExec {
 impl DisplayAs for AdapterExec {
     fn fmt_as(&self, format: DisplayFormatType, f: &mut Formatter<'_>) -> std::fmt::Result {
         match &self.role {
-            AdapterMode::Replaces(original, _) => original.fmt_as(format, f),
+            AdapterMode::Replaces(original, _) | AdapterMode::Buffers(original, _) => {
+                original.fmt_as(format, f)
+            }
             AdapterMode::Claims(_) | AdapterMode::Wraps(_) => f.write_str(self.name()),
         }
     }
@@ -234,6 +259,13 @@ impl ExecutionPlan for AdapterExec {
             AdapterMode::Wraps(execute) => execute(&self.input, partition, context),
             AdapterMode::Replaces(_, flat_map) => {
                 Ok(self.flat_mapped(self.input.execute(partition, context)?, flat_map, partition))
+            }
+            AdapterMode::Buffers(_, map) => {
+                let metrics = BaselineMetrics::new(&self.metrics, partition);
+                let input = self.input.execute(partition, context.clone())?;
+                let rows = map(input, context, SpillMetrics::new(&self.metrics, partition))
+                    .inspect_ok(move |batch| metrics.record_output(batch.num_rows()));
+                Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), rows)))
             }
         }
     }

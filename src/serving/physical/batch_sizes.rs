@@ -21,7 +21,6 @@ use datafusion::physical_plan::limit::{GlobalLimitExec, LocalLimitExec};
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::union::{InterleaveExec, UnionExec};
-use datafusion::physical_plan::windows::WindowAggExec;
 use datafusion::physical_plan::{
     ExecutionPlan, SendableRecordBatchStream, replace_children_if_necessary,
 };
@@ -69,8 +68,6 @@ enum InputBuffering {
     Batch,
     /// One batch, in which a single row may be repeated.
     Copies,
-    /// All of them.
-    Everything,
 }
 
 impl BatchSizes {
@@ -149,8 +146,6 @@ impl InputBuffering {
             || node.is::<CrossJoinExec>()
         {
             Some(InputBuffering::Copies)
-        } else if node.is::<WindowAggExec>() {
-            Some(InputBuffering::Everything)
         } else {
             Some(InputBuffering::Batch)
         }
@@ -165,7 +160,7 @@ fn with_batch_rows(context: Arc<TaskContext>, rows: usize) -> Arc<TaskContext> {
     Arc::new(TaskContext::default().with_session_config(config).with_runtime(context.runtime_env()))
 }
 
-fn too_wide() -> DataFusionError {
+pub(super) fn too_wide() -> DataFusionError {
     let error = Error::user(
         SqlState::OUT_OF_MEMORY,
         "out of memory: the rows of a query are too wide to be held together",
@@ -260,12 +255,10 @@ impl BatchSizeMonitor {
         }
         seen.rows += rows;
         seen.bytes += bytes;
-        seen.total += bytes;
         let row_bytes = seen.bytes / seen.rows;
         let (expected, held) = match self.holds {
             InputBuffering::Batch => (seen.bytes, seen.bytes),
             InputBuffering::Copies => (row_bytes.saturating_mul(self.rows), seen.bytes),
-            InputBuffering::Everything => (0, seen.total),
         };
         if (expected > memory::allowance(DEFAULT_ROWS) && self.shrink(rows_that_fit(row_bytes)))
             || held > memory::row_allowance()
@@ -282,6 +275,4 @@ struct InputTotals {
     /// Since the operator's last full batch.
     rows: usize,
     bytes: usize,
-    /// All bytes.
-    total: usize,
 }

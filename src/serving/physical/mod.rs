@@ -3,9 +3,9 @@
 //! `sort_orders` places sorts and exchanges without trusting operators' declared properties.
 //! `projection` and `unnest` replace the operators whose output can be far larger than their input,
 //! and `batch_sizes` shrinks the batches of the others where rows are wide. `pushdown` keeps
-//! computed columns above the operators that drop rows. `recursion` runs WITH RECURSIVE. All of
-//! them insert the node of `adapter`. `scan` and `hash_join` are operators of our own, which
-//! `runtime_filter` connects. `term_scan` lets a scan use a GIN index.
+//! computed columns above the operators that drop rows. `recursion` runs WITH RECURSIVE, and
+//! `window` spills. All of them insert the node of `adapter`. `scan` and `hash_join` are operators
+//! of our own, which `runtime_filter` connects. `term_scan` lets a scan use a GIN index.
 
 mod adapter;
 mod batch_sizes;
@@ -19,6 +19,7 @@ mod sequence_order;
 mod sort_orders;
 mod term_scan;
 mod unnest;
+mod window;
 
 pub(crate) use adapter::is_transparent;
 pub(crate) use batch_sizes::BatchSizes;
@@ -26,6 +27,7 @@ pub(crate) use hash_join::HybridHashJoinExec;
 pub(crate) use scan::RelationScanExec;
 pub(crate) use term_scan::TermScan;
 
+use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_plan::ExecutionPlan;
 use eddyline_expr::rules::{self, PhysicalRule};
 use std::sync::Arc;
@@ -42,8 +44,11 @@ pub(crate) fn optimizer_rules(is_chosen: &dyn Fn(&str) -> bool) -> Vec<PhysicalR
 }
 
 /// The steps after the last optimizer rule, which would reject or undo them.
-pub(crate) fn finish(plan: Plan, sizes: &BatchSizes) -> datafusion::common::Result<Plan> {
-    recursion::take_over(projection::split_all(
-        sizes.apply(sort_orders::hide_from_aggregates(plan)?)?,
-    )?)
+pub(crate) fn finish(
+    plan: Plan,
+    logical: &LogicalPlan,
+    sizes: &BatchSizes,
+) -> datafusion::common::Result<Plan> {
+    let plan = window::replace_all(sort_orders::hide_from_aggregates(plan)?, logical)?;
+    recursion::take_over(projection::split_all(sizes.apply(plan)?)?)
 }
