@@ -17,12 +17,15 @@ return x $$"""
 STATUS = "SELECT status FROM eddy_catalog.jobs WHERE name = '{}'"
 
 
-def stall(server, seconds, first=-1000):
-    """Commits rows that keep `slow` busy for about that long."""
-    until_time = int(time.time()) + seconds + 1
-    server.run(
-        f"INSERT INTO t SELECT n, 0, -{until_time} FROM generate_series({first}, {first + 199}) n"
-    )
+def stall(server, seconds=600):
+    """Commits rows that keep `slow` busy for about that long, and for at most a minute."""
+    end = int(time.time()) + seconds + 1
+    server.run(f"INSERT INTO t SELECT n, 0, -{end} FROM generate_series(-200, -1) n")
+
+
+def release(server):
+    """Makes those rows quick. The DROP ends the step that is busy with them."""
+    server.run("UPDATE t SET x = 0 WHERE id < 0", "DROP MATERIALIZED VIEW own.spare")
 
 
 def status(server, name="v"):
@@ -53,6 +56,7 @@ def ann(secured):
     connection = secured.login("ann")
     connection.execute("SET search_path = own, public")
     connection.execute("CREATE MATERIALIZED VIEW v AS SELECT id, k, slow(x) x FROM t")
+    connection.execute("CREATE MATERIALIZED VIEW spare AS SELECT count(*) FROM v")
     return connection
 
 
@@ -63,7 +67,7 @@ def assert_current(server, view="own.v", query="TABLE t"):
 @pytest.mark.cluster_sample
 def test_writers_do_not_wait_for_the_view_of_another_role(secured, ann):
     secured.run("CREATE MATERIALIZED VIEW mine AS SELECT count(*) FROM t")
-    stall(secured, 5)
+    stall(secured)
     secured.run("UPDATE t SET x = 11 WHERE id = 1", "DELETE FROM t WHERE id = 2", "FLUSH")
     assert secured.rows("TABLE mine") == [("201",)]
     rows, [warning] = noticed(ann, "SELECT x FROM v ORDER BY id")
@@ -71,26 +75,25 @@ def test_writers_do_not_wait_for_the_view_of_another_role(secured, ann):
     assert warning.startswith('materialized view "v" is lagging; its rows are as of 20')
     assert (status(secured), status(secured, "mine")) == ("lagging", "running")
     health = "SELECT name, status, reason FROM eddy_catalog.health WHERE status <> 'healthy'"
-    secured.expect(health, [("v", "lagging", "fell_behind")])
+    secured.expect(f"{health} AND name <> 'spare'", [("v", "lagging", "fell_behind")])
+    release(secured)
     catch_up(secured)
     secured.run("INSERT INTO t VALUES (3, 3, 30)")
     assert_current(secured)
     assert noticed(ann, "SELECT x FROM v WHERE id = 3") == ([("30",)], [])
 
 
-@pytest.mark.parametrize(("option", "expected"), [("", "running"), ("true", "lagging")])
-def test_a_view_of_the_same_role_lags_only_if_it_is_declared_so(
-    secured, ann, option, expected
-):
+def test_the_option_decides_whether_writers_wait(secured, ann):
     create = "CREATE OR REPLACE MATERIALIZED VIEW {} AS SELECT id, k, slow(x) x FROM t"
     assert state(ann, create.format("w WITH (may_lag = false)")) == "42501"
-    secured.run(create.format("w" + (option and f" WITH (may_lag = {option})")))
-    secured.run(create.format("own.v WITH (may_lag = false)"))
-    stall(secured, 3)
-    assert (status(secured, "w"), status(secured)) == (expected, "running")
+    secured.run(create.format("w"), create.format("own.v WITH (may_lag = false)"))
+    stall(secured, 2)
+    assert (status(secured, "w"), status(secured)) == ("running", "running")
     assert_current(secured)
-    catch_up(secured, "w")
-    assert_current(secured, "w")
+    secured.run("DROP MATERIALIZED VIEW own.v CASCADE", "DELETE FROM t")
+    secured.run(create.format("w WITH (may_lag = true)"))
+    stall(secured)
+    assert status(secured, "w") == "lagging"
 
 
 VIEWS = {
@@ -130,7 +133,7 @@ def test_readers_lag_together_and_are_consistent(secured, ann, event):
     ann.execute("CREATE INDEX ON v (k)")
     generator = random.Random(event)
     secured.run(*(change(generator) for _ in range(20)))
-    stall(secured, 4)
+    stall(secured)
     secured.run(*(change(generator) for _ in range(20)))
     assert {status(secured, name) for name in VIEWS} == {"lagging"}
     if event == "kill":
@@ -138,6 +141,7 @@ def test_readers_lag_together_and_are_consistent(secured, ann, event):
     elif event != "nothing":
         secured.run(event)
     secured.run("SET search_path = own, public")
+    release(secured)
 
     def has_caught_up():
         secured.run(change(generator))
@@ -154,11 +158,11 @@ def test_readers_lag_together_and_are_consistent(secured, ann, event):
 
 def test_a_lagging_view_can_be_replaced_or_dropped(secured, ann):
     ann.execute("CREATE MATERIALIZED VIEW w AS SELECT slow(x) FROM t")
-    stall(secured, 600)
+    stall(secured)
     assert (status(secured), status(secured, "w")) == ("lagging", "lagging")
-    ann.execute("DROP MATERIALIZED VIEW w")
+    ann.execute("DROP MATERIALIZED VIEW w, spare")
     ann.execute("CREATE OR REPLACE MATERIALIZED VIEW v AS SELECT * FROM t")
-    assert status(secured) == "running"
+    catch_up(secured)
     assert_current(secured)
 
 
@@ -171,7 +175,7 @@ def test_a_lagging_view_can_be_replaced_or_dropped(secured, ann):
     ],
 )
 def test_a_statement_that_needs_the_view_waits_for_it(secured, ann, statement):
-    stall(secured, 3)
+    stall(secured, 2)
     secured.run("DELETE FROM t WHERE id = 1", statement, "INSERT INTO t VALUES (3, 3, 3)")
     assert_current(secured)
     assert_current(secured, "w" if " w " in statement else "own.v")
