@@ -22,7 +22,7 @@ use futures::FutureExt;
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::OnceCell;
 use tokio_util::task::AbortOnDropHandle;
@@ -82,6 +82,8 @@ pub(crate) struct SstFile {
     misses: AtomicU64,
     /// Held while a section is loaded, so that concurrent readers share one load.
     section_loads: Box<[tokio::sync::Mutex<()>]>,
+    /// Readers share a section that the cache has evicted, or that is too large for it.
+    held_sections: parking_lot::Mutex<BTreeMap<TableId, Weak<SstSection>>>,
     footer: OnceCell<Vec<SectionEntry>>,
     /// The contents of a small file, which the footer read fetches entirely.
     whole: OnceLock<Bytes>,
@@ -179,6 +181,7 @@ impl SstFile {
             context,
             misses: AtomicU64::new(0),
             footer: OnceCell::new(),
+            held_sections: Default::default(),
             whole: OnceLock::new(),
             local: OnceCell::new(),
             spilled: None,
@@ -484,7 +487,8 @@ impl SstFile {
         };
         let entry = &sections[at];
         let key = (self.id, entry.index.offset);
-        if let Some(section) = self.context.cache.section(key) {
+        let held = || self.held_sections.lock().get(&table)?.upgrade();
+        if let Some(section) = self.context.cache.section(key).or_else(held) {
             return Ok(Some(section));
         }
         let lock = &self.section_loads[at % self.section_loads.len()];
@@ -493,9 +497,7 @@ impl SstFile {
             Ok(guard) => Some(guard),
             Err(_) => Box::pin(clock::timeout(SHARED_LOAD_WAIT, lock.lock())).await,
         };
-        if self.context.cache.contains(key)
-            && let Some(section) = self.context.cache.section(key)
-        {
+        if let Some(section) = held() {
             return Ok(Some(section));
         }
         let parts: Vec<SstExtent> =
@@ -534,6 +536,7 @@ impl SstFile {
             stripe_starts: OnceLock::new(),
             row_group_starts: OnceLock::new(),
         });
+        self.held_sections.lock().insert(table, Arc::downgrade(&section));
         if fills_cache {
             self.context.cache.insert_section(key, &section);
         }
