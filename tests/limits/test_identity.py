@@ -131,8 +131,11 @@ def test_credentials_of_a_store_are_hidden_wherever_they_stand(secured, body):
         f"CREATE FUNCTION f(u text DEFAULT {url}) RETURNS bigint LANGUAGE sql AS $$ {body} $$",
         f"CREATE TABLE t (u text DEFAULT {url} CHECK (u <> {url}))",
         f"CREATE VIEW v AS SELECT {url} AS u",
+        f"CREATE VIEW w AS SELECT u = {url} AS same FROM t; GRANT SELECT ON w TO ann",
+        f"CREATE INDEX ON t ((u || {url})) WHERE u <> {url}",
     )
     ann = secured.login("ann")
+    secured.run("INSERT INTO t VALUES ('a')")
     for query in [
         "SELECT prosrc, pg_get_functiondef(oid) FROM pg_proc WHERE proname = 'f'",
         "SELECT pg_get_function_arguments(oid) FROM pg_proc WHERE proname = 'f'",
@@ -140,6 +143,10 @@ def test_credentials_of_a_store_are_hidden_wherever_they_stand(secured, body):
         "SELECT pg_get_constraintdef(oid) FROM pg_constraint",
         "SELECT definition FROM pg_views WHERE viewname = 'v'",
         "SHOW CREATE VIEW v",
+        "SELECT indexdef FROM pg_indexes",
+        "SELECT indexprs, indpred FROM pg_index",
+        "EXPLAIN TABLE w",
+        "EXPLAIN ANALYZE TABLE w",
         "SHOW DEFINITIONS",
     ]:
         shown = str(texts(ann, query))
@@ -166,6 +173,19 @@ def test_a_function_does_not_take_the_callers_of_a_built_in_one(secured):
     secured.run("INSERT INTO t (k) VALUES (1)")
     calls = "SELECT plainto_tsquery('cat'), to_tsquery('cat'), q, length(digest(q, 'md5')) FROM t"
     assert secured.rows(calls) == [("'cat'", "'cat'", "'cat'", "16")]
+
+
+def test_a_function_does_not_take_the_callers_of_a_table_function(secured, tmp_path):
+    secured.run("GRANT CREATE ON SCHEMA public TO ann")
+    ann = secured.login("ann")
+    (tmp_path / "x.csv").write_text("a\n1\n")
+    for name, argument in {
+        "read_csv": f"'{tmp_path / 'x.csv'}'",
+        "unnest": "ARRAY['1']",
+        "jsonb_array_elements_text": "'[1]'",
+    }.items():
+        ann.execute(f"CREATE FUNCTION public.{name}(text) RETURNS text RETURN 'mine'")
+        assert secured.rows(f"SELECT * FROM {name}({argument})") == [("1",)]
 
 
 def test_only_other_argument_types_hide_a_function_of_pg_catalog(either):
@@ -254,8 +274,15 @@ def chat(prompt, **options):
 
 @pytest.mark.cluster_sample
 def test_caps_hold_for_all_queries_and_views_of_a_connection(secured, model):
-    ann = capped(secured, model, "cap_requests = 5, cap_period = '3650 days'")
-    for options in [{"cap_requests": 30}, {"cap_connection": "d"}, {"model": "large"}]:
+    ann = capped(
+        secured, model, "max_tokens = 9, cap_requests = 5, cap_period = '3650 days'"
+    )
+    for options in [
+        {"cap_requests": 30},
+        {"cap_connection": "d"},
+        {"model": "large"},
+        {"max_completion_tokens": 99},
+    ]:
         assert state(ann, f"SELECT {chat(repr('a'), **options)}") == "42501"
     assert texts(ann, f"SELECT {chat(repr('a'))}") == [("A",)]
     secured.run(f"SELECT {chat(repr('b'), model='large')}")

@@ -123,6 +123,8 @@ pub(crate) fn show(session: &mut Session, name: &str) -> Result<StatementOutcome
 
 /// EXPLAIN: one line a row.
 pub(crate) fn explain(lines: &[String], json: bool) -> Result<StatementOutcome> {
+    let lines =
+        &Vec::from_iter(lines.iter().map(|line| eddyline_sql::redaction::redacted_line(line)));
     if !json {
         return texts("EXPLAIN", &["QUERY PLAN"], vec![lines.to_vec()]);
     }

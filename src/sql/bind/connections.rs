@@ -80,7 +80,13 @@ pub fn check_caps(
         return Ok(None);
     };
     let is_changed = |option: &&str| {
-        given.get(*option).zip(connection.options.get(*option)).is_some_and(|(new, old)| new != old)
+        // Both names limit the answer.
+        let limit = || PRICED[1..3].iter().find_map(|name| connection.options.get(*name));
+        let old = connection
+            .options
+            .get(*option)
+            .or_else(|| limit().filter(|_| PRICED[1..3].contains(option)));
+        given.get(*option).zip(old).is_some_and(|(new, old)| new != old)
     };
     match PRICED.into_iter().find(is_changed) {
         Some(option) if !catalog.owns(user, &PrivilegeObject::Connection(name.clone())) => {

@@ -26,6 +26,35 @@ pub fn is_reserved(name: &str) -> bool {
     registry::callable(name).is_some() && !yields_to_users(name)
 }
 
+/// The built-in functions that return sets or tables, and that no registry has. `json` stands for
+/// `jsonb` too.
+const TABLE_FUNCTIONS: &[&str] = &[
+    "_pg_expandarray",
+    "generate_series",
+    "generate_subscripts",
+    "history",
+    "hop",
+    "json_array_elements",
+    "json_array_elements_text",
+    "json_each",
+    "json_each_text",
+    "json_object_keys",
+    "json_path_query",
+    "json_path_query_tz",
+    "json_populate_record",
+    "json_populate_recordset",
+    "json_to_record",
+    "json_to_recordset",
+    "pg_options_to_table",
+    "pg_partition_ancestors",
+    "regexp_matches",
+    "regexp_split_to_table",
+    "session",
+    "string_to_table",
+    "tumble",
+    "unnest",
+];
+
 /// The body of a function as a query.
 pub fn body_of(function: &FunctionDef) -> Result<Box<Query>> {
     let mut parsed = parse(&function.body)
@@ -76,9 +105,18 @@ impl Binder<'_> {
                 .any(|types| matches!(functions::resolve_call(builtin, types), Some(Ok(_))))
         });
         is_duplicate
-            || (builtin.is_some() || functions::extensions::has_function(name))
+            || (builtin.is_some()
+                || functions::extensions::has_function(name)
+                || self.is_table_function(name))
                 && schema == DEFAULT_SCHEMA
                 && !self.context.catalog.is_superuser(self.context.user)
+    }
+
+    fn is_table_function(&self, name: &str) -> bool {
+        TABLE_FUNCTIONS.contains(&name.replacen("jsonb_", "json_", 1).as_str())
+            || super::query::files::FILE_FUNCTIONS.contains(&name)
+            || self.context.system.table_function(name).is_some()
+            || registry::session_state().table_functions().contains_key(name)
     }
 
     /// A script of pg_dump has no search path, and expects that no body is bound. There, names mean

@@ -219,6 +219,16 @@ fn store_url(text: &str) -> Cow<'_, str> {
     }
 }
 
+/// A line of a plan without the credentials of stores. Constants appear in any operator's text.
+pub fn redacted_line(line: &str) -> String {
+    let (mut shown, mut rest) = (String::new(), line);
+    while let Some(at) = store_credential(rest) {
+        shown.extend([&rest[..at], REDACTED]);
+        rest = rest[at..].trim_start_matches(|c: char| !"&'\" ".contains(c));
+    }
+    shown + rest
+}
+
 /// A text, its tokens, and what is to be replaced in it.
 struct Redaction<'a> {
     text: &'a str,

@@ -6,6 +6,7 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::{Expr, LogicalPlan, lit};
 use eddyline_expr::walk::{WalkPlan, WalkTree};
 use eddyline_protocol::connector::options;
+use eddyline_protocol::constraint::{IndexDetails, KeyPart};
 use eddyline_protocol::{Catalog, Relation, StoredExpr};
 
 /// A relation's definition as it may be shown. An earlier release may have stored it with
@@ -21,6 +22,7 @@ pub fn redacted_catalog(catalog: &Catalog) -> Catalog {
     let may_have_credentials = |relation: &Relation| {
         relation.spec().is_some()
             || relation.function().is_some()
+            || relation.index().is_some_and(|index| index.columns.is_empty())
             || mentions_credentials(&relation.definition)
     };
     shown.relations.update_where(may_have_credentials, |relation| {
@@ -39,6 +41,14 @@ pub fn redacted_catalog(catalog: &Catalog) -> Catalog {
                 .for_each(redact);
             redact(&mut function.body);
         }
+        if let Some(index) = relation.index_mut() {
+            let IndexDetails { keys, predicate, .. } = &mut index.details;
+            let keys = keys.iter_mut().filter_map(|key| match &mut key.value {
+                KeyPart::Expression(expr) => Some(expr),
+                KeyPart::Column(_) => None,
+            });
+            keys.chain(predicate).for_each(|expr| redact(&mut expr.sql.text));
+        }
         for column in &mut relation.columns {
             column
                 .default
@@ -52,6 +62,17 @@ pub fn redacted_catalog(catalog: &Catalog) -> Catalog {
             .flat_map(|spec| spec.options.iter_mut().chain(&mut spec.encode_options));
         given.for_each(|(name, value)| *value = options::redacted(name, value).into_owned());
     });
+    redact_checks(&mut shown);
+    for (name, value) in
+        shown.connections.values_mut().flat_map(|connection| &mut connection.options)
+    {
+        *value = options::redacted(name, value).into_owned();
+    }
+    shown
+}
+
+/// Redacts the check constraints of tables, and the checks and defaults of their columns' domains.
+fn redact_checks(catalog: &mut Catalog) {
     let has_checks = |relation: &Relation| {
         let domains = relation.columns.iter().flat_map(|column| {
             std::iter::successors(column.ty.domain.as_ref(), |domain| domain.parent.as_ref())
@@ -61,7 +82,7 @@ pub fn redacted_catalog(catalog: &Catalog) -> Catalog {
         checks.any(|check| mentions_credentials(&check.condition.sql))
             || domains.flat_map(|domain| &domain.default).any(|text| mentions_credentials(text))
     };
-    shown.relations.update_where(has_checks, |relation| {
+    catalog.relations.update_where(has_checks, |relation| {
         let redact = |expr: &mut StoredExpr| expr.text = redacted_with(expr, false).into_owned();
         relation.rules.checks.iter_mut().for_each(|check| redact(&mut check.condition.sql));
         for column in &mut relation.columns {
@@ -77,12 +98,6 @@ pub fn redacted_catalog(catalog: &Catalog) -> Catalog {
             }
         }
     });
-    for (name, value) in
-        shown.connections.values_mut().flat_map(|connection| &mut connection.options)
-    {
-        *value = options::redacted(name, value).into_owned();
-    }
-    shown
 }
 
 /// A plan as EXPLAIN may show it. A model call has the options of its connection, so only the model
