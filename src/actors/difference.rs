@@ -12,7 +12,7 @@ use eddyline_protocol::lag::MissedCommits;
 use eddyline_protocol::replacement::InputDifference;
 use eddyline_protocol::{Dispatch, Fragment, FragmentHead};
 use eddyline_store::difference::TableDifference;
-use eddyline_store::net_changes::NetChanges;
+use eddyline_store::net_changes::ChangeRange;
 use eddyline_types::{Chunk, Error, Result, SqlState, VNode, vnode};
 use futures::TryStreamExt;
 use futures::stream::BoxStream;
@@ -138,7 +138,7 @@ impl ShardDifference {
     ) -> Result<Option<Box<Self>>, ShardFailure> {
         let mut changes = self.missed.take().unwrap_or_else(|| {
             let projection = self.difference.sides[0].clone();
-            let changes = NetChanges { projection, vnodes: self.vnodes.clone(), after, upto };
+            let changes = ChangeRange { projection, vnodes: self.vnodes.clone(), after, upto };
             ctx.reader.ahead("missed-changes", changes.read(ctx.reader.store().clone()))
         });
         let mut pushed = 0;

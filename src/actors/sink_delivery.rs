@@ -200,6 +200,12 @@ impl SinkDelivery {
         *self.stats.last_error.lock() = Some(error);
     }
 
+    /// The watermark of each column that has one, at a position of the log.
+    fn event_times(&self, position: i64) -> Vec<(usize, i64)> {
+        let unknown = || self.log.watermarks.iter().map(|(column, _)| (*column, UNKNOWN)).collect();
+        self.stats.handover.event_times(position).unwrap_or_else(unknown)
+    }
+
     /// Delivers with one writer, for as long as it works.
     async fn deliver(&self) -> Result<std::convert::Infallible> {
         let mut versions = self.shard_registry.store().commits(self.progress.id);
@@ -214,15 +220,7 @@ impl SinkDelivery {
             versions.borrow_and_update();
             let (available, epoch) = self.available(target.next).await?;
             if !self.log.watermarks.is_empty() {
-                let unknown =
-                    || self.log.watermarks.iter().map(|(column, _)| (*column, UNKNOWN)).collect();
-                target.writer.set_event_times(
-                    &self
-                        .stats
-                        .handover
-                        .event_times(target.next + available.max(0))
-                        .unwrap_or_else(unknown),
-                );
+                target.writer.set_event_times(&self.event_times(target.next + available.max(0)));
                 if available <= 0 {
                     target.writer.commit(target.next, epoch).await?;
                 }

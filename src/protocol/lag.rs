@@ -62,8 +62,7 @@ impl Catalog {
     fn takes_net_changes(&self, job: &Job, together: &BTreeSet<JobId>) -> bool {
         let (id, graph) = (job.id.into(), &job.graph);
         let Some(relation) = self.relations.get(&id) else { return false };
-        let sees_each_change = relation.kind() != RelationKind::MaterializedView
-            || graph.operators().any(|kind| matches!(kind, OperatorKind::History(_)));
+        let sees_each_change = relation.kind() != RelationKind::MaterializedView;
         let expires = |input: ObjectId, table: TableId| {
             let of = self.jobs.get(&input.into());
             of.is_none_or(|job| job.graph.expiries.iter().any(|expiry| expiry.table == table))
@@ -89,6 +88,7 @@ impl Catalog {
             && self.incomplete_source(id).is_none()
             && !graph.uses_watermarks(relation)
             && !graph.reads_clock()
+            && !graph.operators().any(|kind| matches!(kind, OperatorKind::History(_)))
             && graph.fragments.iter().all(|fragment| is_replayable(&fragment.head))
             && graph.edges.iter().filter(|edge| !is_own(edge.from)).count()
                 == graph.backfills().count()

@@ -22,8 +22,7 @@ impl MetaState {
             let job = catalog
                 .jobs
                 .get_mut(&new.id.into())
-                .filter(|job| job.graph == *from && job.status == JobStatus::Running)
-                .filter(|job| !catalog.lagging.contains_key(&job.id));
+                .filter(|job| job.graph == *from && job.status == JobStatus::Running);
             let job = job.ok_or_else(|| {
                 concurrent(format!(
                     "{} \"{}\" was altered or has failed",

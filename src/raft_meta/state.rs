@@ -452,12 +452,7 @@ impl MetaState {
         }
     }
 
-    /// Also drops staged relations that depend on them, whose transactions will fail.
-    pub(crate) fn drop_relations(
-        &mut self,
-        ids: &[ObjectId],
-    ) -> Result<ChangeOutcome, ChangeRejection> {
-        let named = ids;
+    fn with_staged_dependents(&self, ids: &[ObjectId]) -> BTreeSet<ObjectId> {
         let mut ids: BTreeSet<ObjectId> = ids.iter().copied().collect();
         let mut open = Vec::from_iter(ids.iter().copied());
         while let Some(id) = open.pop() {
@@ -468,6 +463,16 @@ impl MetaState {
                     .filter(|id| self.catalog.staged.contains_key(id) && ids.insert(*id)),
             );
         }
+        ids
+    }
+
+    /// Also drops staged relations that depend on them, whose transactions will fail.
+    pub(crate) fn drop_relations(
+        &mut self,
+        ids: &[ObjectId],
+    ) -> Result<ChangeOutcome, ChangeRejection> {
+        let named = ids;
+        let mut ids = self.with_staged_dependents(ids);
         for id in &ids {
             let Some(relation) = self.catalog.relations.get(id) else {
                 return Err(ChangeRejection::new(

@@ -19,7 +19,7 @@ const MAX_CHUNK_KEYS: usize = 2048;
 
 /// Some columns of the rows of some vnodes.
 #[derive(Clone)]
-pub struct NetChanges {
+pub struct ChangeRange {
     pub projection: TableProjection,
     pub vnodes: Range<VNode>,
     pub after: Epoch,
@@ -36,14 +36,14 @@ struct KeyScan {
 
 struct ChangeReader {
     store: Store,
-    wanted: NetChanges,
+    wanted: ChangeRange,
     scan: Option<KeyScan>,
     /// The last key whose change was returned.
     position: Vec<u8>,
     chunk_keys: usize,
 }
 
-impl NetChanges {
+impl ChangeRange {
     /// A key's old and new row are in one chunk. The table must retain its history.
     pub fn read(self, store: Store) -> BoxStream<'static, Result<Chunk>> {
         let reader = ChangeReader {

@@ -1,11 +1,12 @@
 """A slow view falls behind, stays consistent, says so, and catches up."""
 
 import random
+import re
 import time
 
 import pytest
 
-from harness import state, texts, until
+from harness import Server, state, texts, until
 
 pytestmark = pytest.mark.cluster_full
 
@@ -38,7 +39,10 @@ def catch_up(server, name="v"):
 
 def noticed(connection, query):
     notices = []
-    handler = lambda notice: notices.append(notice.message_primary)  # noqa: E731
+
+    def handler(notice):
+        notices.append(notice.message_primary)
+
     connection.add_notice_handler(handler)
     rows = texts(connection, query)
     connection.remove_notice_handler(handler)
@@ -68,13 +72,17 @@ def assert_current(server, view="own.v", query="TABLE t"):
 def test_writers_do_not_wait_for_the_view_of_another_role(secured, ann):
     secured.run("CREATE MATERIALIZED VIEW mine AS SELECT count(*) FROM t")
     stall(secured)
-    secured.run("UPDATE t SET x = 11 WHERE id = 1", "DELETE FROM t WHERE id = 2", "FLUSH")
+    secured.run(
+        "UPDATE t SET x = 11 WHERE id = 1", "DELETE FROM t WHERE id = 2", "FLUSH"
+    )
     assert secured.rows("TABLE mine") == [("201",)]
     rows, [warning] = noticed(ann, "SELECT x FROM v ORDER BY id")
     assert rows == [("10",), ("20",)]
     assert warning.startswith('materialized view "v" is lagging; its rows are as of 20')
     assert (status(secured), status(secured, "mine")) == ("lagging", "running")
-    health = "SELECT name, status, reason FROM eddy_catalog.health WHERE status <> 'healthy'"
+    health = (
+        "SELECT name, status, reason FROM eddy_catalog.health WHERE status <> 'healthy'"
+    )
     secured.expect(f"{health} AND name <> 'spare'", [("v", "lagging", "fell_behind")])
     release(secured)
     catch_up(secured)
@@ -176,7 +184,9 @@ def test_a_lagging_view_can_be_replaced_or_dropped(secured, ann):
 )
 def test_a_statement_that_needs_the_view_waits_for_it(secured, ann, statement):
     stall(secured, 2)
-    secured.run("DELETE FROM t WHERE id = 1", statement, "INSERT INTO t VALUES (3, 3, 3)")
+    secured.run(
+        "DELETE FROM t WHERE id = 1", statement, "INSERT INTO t VALUES (3, 3, 3)"
+    )
     assert_current(secured)
     assert_current(secured, "w" if " w " in statement else "own.v")
 
@@ -202,3 +212,60 @@ def test_a_large_commit_does_not_wait_and_is_caught_up_in_parts(limited):
     assert limited.rows("SELECT count(*) FROM v JOIN t USING (id, x)") == [("60000",)]
     print(f"peak: {limited.resident_peak() >> 20} MiB")
     assert limited.resident_peak() < 1.15 * (512 << 20)
+
+
+def test_readers_of_a_lagging_view_neither_wait_nor_fail(secured, ann):
+    secured.run("SET statement_timeout = '20s'", "CREATE TABLE copy (x bigint)")
+    secured.run("INSERT INTO t VALUES (3, 3, 30)", "FLUSH")
+    # Barriers without rows follow the checkpoint.
+    time.sleep(0.5)
+    before = secured.rows("SELECT sum(x) FROM own.v")
+    stall(secured)
+    for _ in range(3):
+        assert secured.rows("SELECT sum(x) FROM own.v") == before
+        secured.run("INSERT INTO copy SELECT x FROM own.v")
+        secured.run("UPDATE t SET k = (SELECT max(k) FROM own.v) WHERE id = 1")
+        time.sleep(0.2)
+
+
+def test_the_warning_gives_the_time_of_the_rows(tmp_path):
+    server = Server(tmp_path / "server", EDDYLINE_TIME_TRAVEL_RETENTION="1h")
+    server.run(
+        SLOW,
+        "CREATE TABLE t (id int PRIMARY KEY, k int, x bigint)",
+        "CREATE MATERIALIZED VIEW v WITH (may_lag = true) AS SELECT slow(x) FROM t",
+        "INSERT INTO t VALUES (1, 1, 1)",
+    )
+    stall(server)
+    for _ in range(3):
+        rows, [warning] = noticed(server.connection, "SELECT count(*) FROM v")
+        as_of = re.search(r"as of (.*) \(", warning)[1]
+        then = f"SELECT count(*) FROM t FOR SYSTEM_TIME AS OF '{as_of}'"
+        assert rows == server.rows(then) == [("1",)]
+        time.sleep(0.2)
+
+
+def test_a_view_whose_history_is_kept_does_not_lag(secured, ann):
+    ann.execute("CREATE MATERIALIZED VIEW h AS SELECT * FROM history(v)")
+    stall(secured, 2)
+    assert status(secured) == "running"
+
+
+def test_a_waiting_statement_does_not_make_writers_wait(secured, ann):
+    stall(secured)
+    ann.pgconn.send_query(b"CREATE MATERIALIZED VIEW w AS TABLE v")
+    secured.run("SET statement_timeout = '9s'")
+    for key in range(3, 13):
+        secured.run(f"INSERT INTO t VALUES ({key}, 0, 0)")
+        time.sleep(0.2)
+
+
+def test_an_input_is_replaced_when_its_reader_has_caught_up(secured, ann):
+    create = (
+        "CREATE OR REPLACE MATERIALIZED VIEW one AS SELECT {} AS id FROM t WHERE id = 1"
+    )
+    secured.run(create.format("id"), "GRANT SELECT ON one TO ann")
+    ann.execute("CREATE MATERIALIZED VIEW j AS SELECT x FROM v JOIN one USING (id)")
+    stall(secured, 2)
+    secured.run(create.format("id + 1"))
+    assert secured.rows("TABLE own.j") == [("20",)]

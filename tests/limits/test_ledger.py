@@ -227,16 +227,3 @@ def test_a_parquet_sink_of_wide_rows(documents, tmp_path):
     until(lambda: list(tmp_path.glob("out/*.parquet")), bool)
     documents.expect(files, [(str(DOCUMENTS),)])
     assert_within_limit(documents)
-
-
-@pytest.mark.full
-def test_a_join_whose_small_side_is_updated(documents):
-    documents.run(
-        "CREATE TABLE owners (id int PRIMARY KEY, name text)",
-        "INSERT INTO owners SELECT n, 'old' FROM generate_series(0, 99) n",
-        "CREATE MATERIALIZED VIEW v AS SELECT d.id, body, name FROM docs d JOIN owners o ON o.id = owner",
-    )
-    print(f"backfill: {documents.resident_peak() >> 20} MiB")
-    documents.run("UPDATE owners SET name = 'new'")
-    assert documents.rows("SELECT name, count(*) FROM v GROUP BY 1") == [("new", "20000")]
-    assert_within_limit(documents)

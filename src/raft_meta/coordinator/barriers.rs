@@ -42,6 +42,21 @@ const CONTENDED_US: u64 = 100_000;
 /// command commits their checkpoints. Groups are staggered to spread the load.
 const TICK_GROUPS: u64 = 20;
 
+impl BarrierDomain {
+    /// Records whether the epoch that was collected had rows.
+    fn note_activity(&mut self, rows: u64, is_checkpoint: bool) {
+        if rows > 0 {
+            self.idle_rounds = 0;
+            self.dirty |= !is_checkpoint;
+        } else {
+            self.idle_rounds = self.idle_rounds.saturating_add(1);
+            if !self.active() {
+                self.scope.busy_since_us = None;
+            }
+        }
+    }
+}
+
 impl BarrierCoordinator {
     pub(super) fn inject_if_due(&mut self, id: DomainId) {
         let Some(mut plan) = self.next_barrier(id) else { return };
@@ -113,6 +128,15 @@ impl BarrierCoordinator {
         self.progress |= !self.colocations.is_empty() || !self.alters.is_empty();
     }
 
+    /// The mutation that puts the domain's sources into the state that they should be in.
+    fn pause_or_resume(&self, domain: &BarrierDomain) -> Option<BarrierMutation> {
+        match (domain.sources, self.should_pause(domain)) {
+            (SourceState::Running | SourceState::Mixed, true) => Some(BarrierMutation::Pause),
+            (SourceState::Paused | SourceState::Mixed, false) => Some(BarrierMutation::Resume),
+            (SourceState::Paused, true) | (SourceState::Running, false) => None,
+        }
+    }
+
     /// Decides whether a barrier is due now, and which.
     fn next_barrier(&self, id: DomainId) -> Option<BarrierPlan> {
         let domain = self.domains.get(&id)?;
@@ -157,11 +181,7 @@ impl BarrierCoordinator {
                 ..BarrierPlan::of(BarrierKind::Plain)
             });
         }
-        let mutation = match (domain.sources, self.should_pause(domain)) {
-            (SourceState::Running | SourceState::Mixed, true) => Some(BarrierMutation::Pause),
-            (SourceState::Paused | SourceState::Mixed, false) => Some(BarrierMutation::Resume),
-            (SourceState::Paused, true) | (SourceState::Running, false) => None,
-        };
+        let mutation = self.pause_or_resume(domain);
         if mutation.is_some() {
             return Some(BarrierPlan { mutation, ..BarrierPlan::of(BarrierKind::Plain) });
         }
@@ -269,15 +289,7 @@ impl BarrierCoordinator {
         let Some(collecting) = domain.collecting.take() else { return };
         let collect_us = self.now.mono_us.saturating_sub(collecting.injected_us);
         let checkpoint = collecting.kind == BarrierKind::Checkpoint;
-        if rows > 0 {
-            domain.idle_rounds = 0;
-            domain.dirty |= !checkpoint;
-        } else {
-            domain.idle_rounds = domain.idle_rounds.saturating_add(1);
-            if !domain.active() {
-                domain.scope.busy_since_us = None;
-            }
-        }
+        domain.note_activity(rows, checkpoint);
         if collecting.kind == BarrierKind::Initial {
             domain.phase = DomainPhase::Running;
             domain.since_us = self.now.mono_us;
@@ -297,7 +309,8 @@ impl BarrierCoordinator {
                 tickets: collecting.tickets,
             });
         }
-        if !domain.is_gated() && collecting.kind != BarrierKind::Spill {
+        // A write that has read an epoch waits for its commit, which a step may delay for long.
+        if !domain.is_gated() && !domain.is_apart {
             self.show(&collecting.jobs, epoch);
         }
         self.frontiers_changed = true;

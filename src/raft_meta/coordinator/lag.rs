@@ -7,10 +7,11 @@
 //! Invariant: a job's entry in `Catalog::lagging` changes in the command that commits its rows.
 
 use super::commit::ChangeOrigin;
-use super::domain::{BarrierDomain, BarrierFlow};
-use super::{BarrierCoordinator, OpId};
+use super::domain::{BarrierDomain, BarrierFlow, JobState};
+use super::{BARRIER_HISTORY_LEN, BarrierCoordinator, ClockReading, OpId};
 use crate::command::MetaChange;
 use crate::placement;
+use crate::state::note_end;
 use eddyline_protocol::BarrierKind;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::lag::{JobLag, LagChange};
@@ -48,7 +49,9 @@ struct LaggingJob {
     target: Option<JobLag>,
     /// Its shards have processed that.
     has_arrived: bool,
-    /// Its last step was quick.
+    /// When it fell behind, in Unix milliseconds.
+    left_ms: u64,
+    /// Its last step was quick, and began after the changes that had delayed it.
     is_quick: bool,
     next_step_us: u64,
     /// Of its steps, in a row.
@@ -61,6 +64,7 @@ impl LaggingJob {
             phase,
             target: None,
             has_arrived: false,
+            left_ms: 0,
             is_quick: false,
             next_step_us: 0,
             failures: 0,
@@ -152,11 +156,13 @@ impl LaggingJobs {
         self.pauses.get(&job).map_or(0, |(since_us, pause_us)| since_us + pause_us)
     }
 
-    fn leave(&mut self, job: JobId, now_us: u64) {
+    fn leave(&mut self, job: JobId, now: ClockReading) {
+        let now_us = now.mono_us;
         self.pauses.retain(|_, (since_us, _)| now_us < *since_us + 2 * MAX_PAUSE_US);
         let pause_us = self.pauses.get(&job).map_or(FIRST_PAUSE_US, |(_, last_us)| 2 * last_us);
         self.pauses.insert(job, (now_us, pause_us.min(MAX_PAUSE_US)));
-        self.jobs.insert(job, LaggingJob::new(LagPhase::Leaving { is_recorded: false }));
+        let leaving = LaggingJob::new(LagPhase::Leaving { is_recorded: false });
+        self.jobs.insert(job, LaggingJob { left_ms: now.unix_ms, ..leaving });
     }
 }
 
@@ -187,20 +193,59 @@ impl BarrierCoordinator {
         }
         let readers = |view| placement::downstream(&domain.jobs, view, |job| self.upstream(job));
         let cut = &BTreeSet::from_iter(views.into_iter().flat_map(readers)) - &domain.dropping;
-        if cut.contains(&job) && self.catalog.can_catch_up(&cut) && !self.is_awaited(&cut) {
-            let committed = cut.iter().map(|job| self.jobs[job].committed).max();
-            let mut lost = self.history.iter().filter(|record| {
-                record.domain == id && record.rows > 0 && Some(record.epoch) > committed
-            });
-            let as_of_ms = lost.next().map_or(barrier.injected_ms, |record| record.injected_ms);
-            self.fall_behind(id, cut, as_of_ms);
+        // A statement that has not begun waits for their return.
+        let is_in_use = domain.locked().is_some() && self.is_awaited(&cut);
+        if cut.contains(&job) && self.catalog.can_catch_up(&cut) && !is_in_use {
+            self.fall_behind(id, cut);
         }
     }
 
-    fn fall_behind(&mut self, id: DomainId, cut: BTreeSet<JobId>, as_of_ms: u64) {
+    /// The epochs after a job's last commit that had rows, with the times of their barriers.
+    fn uncommitted_epochs(&self, state: &JobState) -> impl Iterator<Item = (Epoch, u64)> {
+        let records = self.history.iter().filter(|record| {
+            Some(record.domain) == state.domain && record.rows > 0 && record.epoch > state.committed
+        });
+        records
+            .map(|record| (record.epoch, record.injected_ms))
+            .filter(|(epoch, _)| *epoch <= state.last_barrier)
+    }
+
+    /// A time up to which the commits of some jobs hold all their changes, in Unix milliseconds.
+    fn committed_as_of_ms(&self, jobs: impl IntoIterator<Item = JobId>) -> u64 {
+        let first = |state: &JobState| {
+            let barrier = self.domains.get(&state.domain?)?.collecting.as_ref();
+            let barrier = barrier.filter(|barrier| barrier.epoch == state.last_barrier);
+            let (epoch, injected_ms) = self
+                .uncommitted_epochs(state)
+                .next()
+                .or(barrier.map(|of| (of.epoch, of.injected_ms)))?;
+            Some(epoch.millis().min(injected_ms).saturating_sub(1))
+        };
+        let times = jobs.into_iter().filter_map(|job| first(self.jobs.get(&job)?));
+        times.fold(self.now.unix_ms.saturating_sub(1), u64::min)
+    }
+
+    /// Epochs without rows that a job has shown are as good as committed: their readers lose nothing.
+    fn keep_empty_epochs(&mut self, job: JobId) {
+        let Some(state) = self.jobs.get(&job) else { return };
+        let shown = state.frontier.collected;
+        let is_known = self.history.len() < BARRIER_HISTORY_LEN
+            || self.history.front().is_some_and(|oldest| oldest.epoch <= state.committed);
+        if is_known
+            && state.proposed.is_none()
+            && self.uncommitted_epochs(state).all(|(epoch, _)| epoch > shown)
+            && let Some(state) = self.jobs.get_mut(&job)
+        {
+            note_end(&mut state.ends, state.generation, shown);
+        }
+    }
+
+    fn fall_behind(&mut self, id: DomainId, cut: BTreeSet<JobId>) {
+        let as_of_ms = self.committed_as_of_ms(cut.iter().copied());
+        cut.iter().for_each(|job| self.keep_empty_epochs(*job));
         tracing::warn!(jobs = ?cut, "slow jobs fall behind their inputs");
         self.discard_uncommitted(&cut, &Error::unavailable("a view has fallen behind its inputs"));
-        cut.iter().for_each(|job| self.lagging.leave(*job, self.now.mono_us));
+        cut.iter().for_each(|job| self.lagging.leave(*job, self.now));
         let jobs = Vec::from_iter(cut.iter().copied());
         let change = CatalogChange::Lag(LagChange::FallBehind { jobs: jobs.clone(), as_of_ms });
         self.pending.push((MetaChange::Catalog(Box::new(change)), ChangeOrigin::FallBehind(jobs)));
@@ -228,14 +273,19 @@ impl BarrierCoordinator {
         id: JobId,
         with: &BTreeSet<JobId>,
     ) -> Vec<InputDifference> {
+        if !self.lagging.contains(id) {
+            return Vec::new();
+        }
+        let outside =
+            with.iter().flat_map(|job| self.upstream(*job)).filter(|job| !with.contains(job));
+        let as_of_ms = self.committed_as_of_ms(outside);
         let (Some(job), Some(state)) = (self.lagging.jobs.get_mut(&id), self.jobs.get(&id)) else {
             return Vec::new();
         };
         let committed =
             |input: ObjectId| self.jobs.get(&input.into()).map_or(Epoch::ZERO, |of| of.committed);
         let inputs = state.job.graph.backfills().map(|input| (input, committed(input))).collect();
-        (job.target, job.has_arrived) =
-            (Some(JobLag { inputs, as_of_ms: self.now.unix_ms }), false);
+        (job.target, job.has_arrived) = (Some(JobLag { inputs, as_of_ms }), false);
         if job.phase == LagPhase::Merging {
             job.phase = LagPhase::Rejoining;
             let domain = state.domain.and_then(|id| self.domains.get_mut(&id));
@@ -258,7 +308,11 @@ impl BarrierCoordinator {
         let Some(domain) = self.domains.get(&id).filter(|domain| domain.is_apart) else { return };
         for (_, job) in self.lagging.jobs.iter_mut().filter(|(job, _)| backfilled.contains(job)) {
             if !std::mem::replace(&mut job.has_arrived, true) {
-                job.is_quick = self.now.mono_us < domain.since_us + PATIENCE_US;
+                let is_recent = |lag: &JobLag| {
+                    lag.as_of_ms >= job.left_ms.min(self.now.unix_ms - PATIENCE_US / 1000)
+                };
+                job.is_quick = self.now.mono_us < domain.since_us + PATIENCE_US
+                    && job.target.as_ref().is_some_and(is_recent);
             }
         }
     }
