@@ -11,6 +11,7 @@ use crate::memory::StateMemory;
 use crate::state::StateReader;
 use crate::stats::{OperatorStats, ShardStats, add, get};
 use eddyline_env::{clock, spawn};
+use eddyline_ledger::GroupShare;
 use eddyline_operators::{IngestEvent, OpContext, Operator, OperatorStep};
 use eddyline_protocol::Barrier;
 use eddyline_protocol::TableWrite;
@@ -24,6 +25,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// How long a task may run before it yields to other tasks of its arbiter.
 const TIME_SLICE_NANOS: u64 = 1_000_000;
+/// A shard pauses no longer for its group at a time, so that barriers keep passing.
+const MAX_GROUP_PAUSE: std::time::Duration = std::time::Duration::from_millis(100);
 /// An epoch with more input takes an operator several milliseconds to close, and more state as long
 /// to evict. Those calls leave the arbiter to the other jobs.
 const LARGE_ROWS: usize = 1 << 17;
@@ -68,6 +71,8 @@ struct ChainLevel {
     unwritten_rows: usize,
     /// The same since the last barrier.
     epoch_rows: usize,
+    /// The duration of its last call.
+    call_nanos: u64,
 }
 
 impl ChainLevel {
@@ -82,7 +87,8 @@ impl ChainLevel {
     ) -> Result<T> {
         let start = clock::monotonic_nanos();
         let result = catch_unwind(AssertUnwindSafe(|| call(self.operator.as_mut(), &mut self.cx)));
-        add(&self.stats.busy_nanos, clock::monotonic_nanos() - start);
+        self.call_nanos = clock::monotonic_nanos() - start;
+        add(&self.stats.busy_nanos, self.call_nanos);
         result.unwrap_or_else(|panic| Err(Error::from_panic(panic)))
     }
 
@@ -110,6 +116,8 @@ pub struct ShardContext {
     pub is_cancelled: Arc<AtomicBool>,
     /// Shared by all shards of the node.
     pub memory: Arc<StateMemory>,
+    /// The resource group of its job.
+    pub group: Option<Arc<GroupShare>>,
 }
 
 impl ShardContext {
@@ -117,10 +125,19 @@ impl ShardContext {
         self.is_cancelled.load(Ordering::Relaxed)
     }
 
+    /// Waits while its resource group has used more than its share.
+    pub async fn pause_for_group(&mut self) {
+        let debt = self.group.as_ref().and_then(|group| group.debt());
+        if let Some(debt) = debt.filter(|_| !self.is_cancelled()) {
+            Box::pin(clock::sleep(debt.min(MAX_GROUP_PAUSE))).await;
+        }
+    }
+
     /// Yields to other tasks of the arbiter if the time slice is used up.
     pub async fn yield_if_due(&mut self) {
         let now = clock::monotonic_nanos();
         if now - self.slice_started > TIME_SLICE_NANOS {
+            self.pause_for_group().await;
             yield_once().await;
             self.slice_started = clock::monotonic_nanos();
             self.yielded_nanos += self.slice_started - now;
@@ -185,6 +202,7 @@ impl OperatorChain {
             has_emitted: false,
             unwritten_rows: 0,
             epoch_rows: 0,
+            call_nanos: 0,
         });
     }
 
@@ -531,6 +549,7 @@ impl OperatorChain {
         result: Result<T>,
     ) -> Result<T, ShardFailure> {
         let slot = &mut self.levels[level];
+        ctx.group.iter().for_each(|group| group.charge(slot.call_nanos));
         if !slot.cx.errors.is_empty() {
             ctx.errors.take(&slot.name, &mut slot.cx.errors);
         }

@@ -37,6 +37,8 @@ pub struct ShardMemory {
     all: Arc<StateMemory>,
     held: u64,
     reservation: MemoryReservation,
+    /// What it held when it last asked for a checkpoint in order to evict.
+    held_at_request: u64,
 }
 
 impl StateMemory {
@@ -93,7 +95,7 @@ impl StateMemory {
     /// Registers a new shard.
     pub fn share(self: &Arc<Self>, owner: OwnerName) -> ShardMemory {
         let reservation = MemoryLedger::global().owner(owner).reservation(MemoryKind::State);
-        ShardMemory { all: self.clone(), held: 0, reservation }
+        ShardMemory { all: self.clone(), held: 0, reservation, held_at_request: 0 }
     }
 }
 
@@ -106,6 +108,11 @@ impl ShardMemory {
         }
         eddyline_env::clock::sleep(IDLE_AFTER).await;
         self.all.pressure.notified().await;
+    }
+
+    /// Whether a checkpoint is worth its cost: not if the last one has freed nothing.
+    pub fn may_shrink(&mut self) -> bool {
+        std::mem::replace(&mut self.held_at_request, self.held) != self.held
     }
 
     /// Records the shard's usage. Returns the fraction to retain; `None`: no eviction is needed.

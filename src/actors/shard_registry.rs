@@ -299,6 +299,17 @@ impl ShardRegistry {
             .unwrap_or_default()
     }
 
+    /// The share of a job's resource group, if that limits its CPU time.
+    pub fn cpu_share_of(&self, job: JobId) -> Option<Arc<eddyline_ledger::GroupShare>> {
+        let catalog = self.config.catalog.borrow();
+        let name = catalog.group_of_job(job)?;
+        let limits =
+            Some(catalog.resource_groups.limits_of(name)).filter(|of| of.cpu_percent.is_some())?;
+        let share = eddyline_ledger::MemoryLedger::global().group(name);
+        share.set_limits(limits.cpu_percent, limits.memory_percent);
+        Some(share)
+    }
+
     /// A job's `backfill_rate_limit`, while it is a pending replacement.
     pub fn replacement_rate_limit(&self, job: JobId) -> Option<u64> {
         let is_pending = |catalog: &eddyline_protocol::Catalog| {

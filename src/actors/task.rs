@@ -86,6 +86,9 @@ pub struct ShardTask {
     pub memory: ShardMemory,
     /// Its state tables hold all that its operators do.
     pub is_state_written: bool,
+    /// It has had no input since a checkpoint. After further barriers it needs another to evict,
+    /// because they may have changed its state.
+    pub is_idle: bool,
     /// Set until its backfill is complete.
     pub throttle: Option<BackfillThrottle>,
     pub difference: Option<Box<ShardDifference>>,
@@ -132,6 +135,7 @@ impl ShardTask {
                 never = watch => never,
             };
             self.charge_backfill();
+            self.ctx.pause_for_group().await;
             let blocked = self.ctx.outputs.blocked_nanos - blocked;
             let away = self.ctx.yielded_nanos - away;
             let stats = &self.ctx.stats;
@@ -219,7 +223,7 @@ impl ShardTask {
                     return input_event.map(ShardEvent::Input).map_err(ShardFailure::of_shard(&self.identity.head_label));
                 }
                 () = sleep_until_wall_clock(next_timer) => return Ok(ShardEvent::Timer),
-                () = self.memory.idle_eviction(), if self.is_state_written && !self.ctx.is_cancelled() => return Ok(ShardEvent::Evict),
+                () = self.memory.idle_eviction(), if self.is_idle && !self.ctx.is_cancelled() => return Ok(ShardEvent::Evict),
             }
         }
     }
@@ -244,12 +248,12 @@ impl ShardTask {
         // registered by now.
         let edges = std::mem::take(&mut self.edges);
         self.connect(edges).map_err(ShardFailure::of_shard("Dispatch"))?;
-        self.is_state_written &= !matches!(
-            event,
-            ShardEvent::Aligned(AlignedInput::Chunk { .. })
-                | ShardEvent::Input(_)
-                | ShardEvent::Background
-        );
+        if let ShardEvent::Aligned(AlignedInput::Chunk { .. })
+        | ShardEvent::Input(_)
+        | ShardEvent::Background = event
+        {
+            (self.is_state_written, self.is_idle) = (false, false);
+        }
         match event {
             ShardEvent::Aligned(AlignedInput::Chunk { port, chunk, permit }) => {
                 add(&self.ctx.stats.rows_in, chunk.num_rows() as u64);
@@ -268,6 +272,12 @@ impl ShardTask {
             ShardEvent::Barrier(injected) => return self.barrier(injected, Vec::new()).await,
             ShardEvent::Aligned(AlignedInput::Barrier(injected, watermarks)) => {
                 return self.barrier(injected, watermarks).await;
+            }
+            ShardEvent::Evict if !self.is_state_written => {
+                self.is_idle = false;
+                if self.memory.may_shrink() {
+                    self.request_checkpoint();
+                }
             }
             ShardEvent::Evict => {
                 self.measure(true).await.or_else(|failure| self.isolate_failure(failure))?
@@ -464,6 +474,7 @@ impl ShardTask {
             self.entered = self.entered.max(1);
         }
         self.is_state_written = barrier.is_checkpoint() && self.difference.is_none();
+        self.is_idle |= self.is_state_written;
         self.ctx.outputs.flush().await.map_err(ShardFailure::of_shard("Dispatch"))?;
         self.write(barrier).map_err(ShardFailure::of_shard("Store"))?;
         self.connect(self.attached(barrier.mutation.as_deref()))
@@ -502,8 +513,9 @@ impl ShardTask {
         Ok(())
     }
 
-    /// Follows the job's rate limit and pause.
+    /// Follows the job's resource group, rate limit and pause.
     fn apply_options(&mut self, barrier: &Barrier) {
+        self.ctx.group = self.shard_registry.cpu_share_of(self.identity.job);
         let options = || self.shard_registry.options_of(self.identity.job);
         if let ShardInput::Source(source) = &mut self.input
             && source.pause_until(options().sources_paused_until_ms)
@@ -527,12 +539,16 @@ impl ShardTask {
             && throttle
                 .charge(self.chain.scan_credit(), self.ctx.reader.store().buffered_bytes() as u64)
         {
-            self.shard_registry.report(ExecutorEvent::Write {
-                jobs: vec![self.identity.job],
-                after: Epoch::MAX,
-                needs_checkpoint: true,
-            });
+            self.request_checkpoint();
         }
+    }
+
+    fn request_checkpoint(&self) {
+        self.shard_registry.report(ExecutorEvent::Write {
+            jobs: vec![self.identity.job],
+            after: Epoch::MAX,
+            needs_checkpoint: true,
+        });
     }
 
     /// Puts the epoch's writes into the store: from here on they are readable at the epoch.

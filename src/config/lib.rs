@@ -149,6 +149,10 @@ pub struct Flags {
     #[arg(long, value_name = "ADDRESS")]
     #[serde(skip_serializing_if = "Option::is_none")]
     advertise: Option<String>,
+    /// The resource group whose jobs this compute node runs [default: none]
+    #[arg(long, value_name = "NAME")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    resource_group: Option<String>,
     /// Silence after which another node counts as lost [default: auto, 5s]
     #[arg(long, value_name = "TIME")]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -313,6 +317,8 @@ pub struct ClusterConfig {
     pub listen: SocketAddr,
     /// Address at which other nodes reach this one.
     pub advertise: String,
+    /// The resource group whose jobs this node runs.
+    pub resource_group: Option<String>,
     /// Silence after which another node counts as lost.
     pub node_timeout: Duration,
     /// Silence after which a meta leader whose port is closed is replaced.
@@ -424,7 +430,7 @@ impl Config {
     }
 
     /// All are empty for a standalone server.
-    fn cluster_rows(&self) -> [(&'static str, String); 10] {
+    fn cluster_rows(&self) -> [(&'static str, String); 11] {
         let text = |of: &dyn Fn(&ClusterConfig) -> String| {
             self.cluster.as_ref().map(of).unwrap_or_default()
         };
@@ -436,6 +442,7 @@ impl Config {
             ("meta", text(&|c| c.meta.join(","))),
             ("listen", text(&|c| c.listen.to_string())),
             ("advertise", text(&|c| c.advertise.clone())),
+            ("resource_group", text(&|c| c.resource_group.clone().unwrap_or_default())),
             ("node_timeout", text(&|c| millis(c.node_timeout))),
             ("election_timeout", text(&|c| millis(c.election_timeout))),
             ("force_new_cluster", text(&|c| c.force_new_cluster.to_string())),

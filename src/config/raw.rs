@@ -44,6 +44,7 @@ pub(super) struct RawSettings {
     meta: String,
     listen: String,
     advertise: String,
+    resource_group: String,
     node_timeout: String,
     election_timeout: String,
     cluster_cert: String,
@@ -153,6 +154,7 @@ pub(super) fn defaults() -> RawSettings {
         meta: String::new(),
         listen: "127.0.0.1:4568".into(),
         advertise: String::new(),
+        resource_group: String::new(),
         node_timeout: AUTO.into(),
         election_timeout: "750ms".into(),
         cluster_cert: String::new(),
@@ -327,6 +329,9 @@ impl RawSettings {
         Ok(Some(ClusterConfig {
             roles,
             meta,
+            resource_group: Some(self.resource_group.clone()).filter(|name| {
+                !name.is_empty() && name != eddyline_protocol::resource_group::DEFAULT_GROUP
+            }),
             node_timeout,
             election_timeout,
             force_new_cluster: self.force_new_cluster,

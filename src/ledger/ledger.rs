@@ -1,7 +1,7 @@
 //! The sums of all reservations, and the ways to make room.
 
 use crate::owner::OwnerState;
-use crate::{MemoryKind, MemoryOwner, MemoryPlan, OwnerName};
+use crate::{GroupShare, MemoryKind, MemoryOwner, MemoryPlan, OwnerName};
 use eddyline_types::{Error, ErrorKind, SqlState};
 use parking_lot::Mutex;
 use std::cmp::Reverse;
@@ -33,6 +33,7 @@ pub struct MemoryLedger {
     last_owner: AtomicU64,
     pub(crate) owners: Mutex<BTreeMap<u64, Weak<OwnerState>>>,
     caches: Mutex<Vec<Weak<dyn EvictableCache>>>,
+    pub(crate) groups: Mutex<BTreeMap<String, Arc<GroupShare>>>,
 }
 
 pub(crate) fn mib(bytes: usize) -> usize {
@@ -47,6 +48,7 @@ impl MemoryLedger {
             last_owner: 0.into(),
             owners: Mutex::default(),
             caches: Mutex::default(),
+            groups: Mutex::default(),
         })
     }
 

@@ -3,6 +3,7 @@
 //! [`MemoryPlan`] divides the limit. A consumer takes a [`MemoryReservation`] in the name of its
 //! [`MemoryOwner`], and the [`MemoryLedger`] has the sums. Decision 0051 has the reasons.
 
+mod group;
 mod kind;
 mod ledger;
 mod owner;
@@ -10,6 +11,7 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
+pub use group::GroupShare;
 pub use kind::MemoryKind;
 pub use ledger::{EvictableCache, LedgerEntry, MemoryLedger};
 pub use owner::{MemoryOwner, MemoryReservation, OwnerName};

@@ -1,7 +1,7 @@
 //! Who holds memory, and their reservations.
 
 use crate::ledger::mib;
-use crate::{MemoryKind, MemoryLedger};
+use crate::{GroupShare, MemoryKind, MemoryLedger};
 use eddyline_env::clock;
 use eddyline_types::{Error, Result};
 use std::fmt;
@@ -24,6 +24,8 @@ pub struct OwnerName {
     /// A relation or a function.
     pub object: Option<String>,
     pub session: Option<i32>,
+    /// Its resource group.
+    pub group: Option<String>,
 }
 
 impl OwnerName {
@@ -52,6 +54,7 @@ pub(crate) struct OwnerState {
     id: u64,
     pub name: OwnerName,
     pub is_reader: bool,
+    group: Option<Arc<GroupShare>>,
     /// By kind.
     pub held: [AtomicUsize; MemoryKind::ALL.len()],
     revocation: OnceLock<Error>,
@@ -61,7 +64,8 @@ pub(crate) struct OwnerState {
 impl OwnerState {
     pub fn new(ledger: Arc<MemoryLedger>, id: u64, name: OwnerName, is_reader: bool) -> Self {
         let (held, revocation, revoked) = Default::default();
-        OwnerState { ledger, id, name, is_reader, held, revocation, revoked }
+        let group = name.group.as_deref().map(|name| ledger.group(name));
+        OwnerState { ledger, id, name, is_reader, group, held, revocation, revoked }
     }
 
     pub fn bytes(&self) -> usize {
@@ -91,6 +95,16 @@ impl MemoryOwner {
 
     pub fn ledger(&self) -> &Arc<MemoryLedger> {
         &self.0.ledger
+    }
+
+    pub fn group(&self) -> Option<&Arc<GroupShare>> {
+        self.0.group.as_ref()
+    }
+
+    /// What the work of its group holds and may hold, if that has a limit.
+    pub fn group_memory(&self) -> Option<(usize, usize)> {
+        let group = self.group()?;
+        Some((group.work.load(Ordering::Relaxed), group.work_limit(self.ledger().plan().limit())?))
     }
 
     /// An empty reservation.
@@ -135,6 +149,9 @@ impl MemoryReservation {
         self.owner.0.held[self.kind as usize].fetch_add(change, Ordering::Relaxed);
         if self.kind.is_work() {
             self.owner.0.ledger.work.fetch_add(change, Ordering::Relaxed);
+            if let Some(group) = self.owner.group() {
+                group.work.fetch_add(change, Ordering::Relaxed);
+            }
         }
     }
 
@@ -144,6 +161,10 @@ impl MemoryReservation {
         self.record(bytes);
         if bytes <= before.max(GUARANTEED_BYTES) || !self.kind.is_work() {
             return true;
+        }
+        if self.owner.group_memory().is_some_and(|(held, limit)| held > limit) {
+            self.record(before);
+            return false;
         }
         let ledger = self.owner.ledger();
         let limit = ledger.plan().work_bytes();
@@ -173,7 +194,7 @@ impl MemoryReservation {
             if waited >= RESERVE_TIMEOUT || bytes > ledger.plan().work_bytes() {
                 return Err(self.refusal(bytes));
             }
-            if waited >= REVOKE_AFTER {
+            if waited >= REVOKE_AFTER && self.exceeded_group_limit(bytes).is_none() {
                 ledger.revoke_largest_reader(self.owner.0.bytes() - self.bytes + bytes);
             }
             clock::sleep(RETRY_INTERVAL).await;
@@ -181,9 +202,23 @@ impl MemoryReservation {
         Ok(())
     }
 
+    /// The limit of its group, if it does not allow this size.
+    fn exceeded_group_limit(&self, bytes: usize) -> Option<usize> {
+        let (held, limit) = self.owner.group_memory()?;
+        (held - self.bytes + bytes > limit).then_some(limit)
+    }
+
     fn refusal(&self, bytes: usize) -> Error {
         let (more, kind) = (mib(bytes - self.bytes), self.kind.name());
-        self.owner.ledger().out_of_memory(&format!("could not reserve {more} MiB of {kind} memory"))
+        let within = self.group_clause(bytes).unwrap_or_default();
+        let what = format!("could not reserve {more} MiB of {kind} memory{within}");
+        self.owner.ledger().out_of_memory(&what)
+    }
+
+    /// The end of an error message, if its resource group does not allow it `bytes`.
+    pub fn group_clause(&self, bytes: usize) -> Option<String> {
+        let (limit, group) = (self.exceeded_group_limit(bytes)?, self.owner.name().group.as_ref()?);
+        Some(format!(" within the {} MiB of resource group \"{group}\"", mib(limit)))
     }
 }
 

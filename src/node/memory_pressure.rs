@@ -1,11 +1,12 @@
 //! Reconciles the ledger with the memory that the process really has, and publishes it.
 //!
 //! Above the limit, plans and idle function engines are evicted and the block cache shrinks. If that
-//! does not help, the largest reader is cancelled.
+//! does not help, the largest reader is cancelled. Resource groups get their new limits here too.
 
 use super::memory::status_bytes;
 use eddyline_env::clock;
 use eddyline_ledger::{LedgerEntry, MemoryKind, MemoryLedger, OwnerName};
+use eddyline_raft_meta::MetaHandle;
 use eddyline_store::Store;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +20,7 @@ const RELEASE_TIME: Duration = Duration::from_millis(600);
 const MIN_CANCEL_BYTES: usize = 256 << 20;
 
 /// Runs until the future is dropped.
-pub(super) async fn watch(store: Store) {
+pub(super) async fn watch(store: Store, meta: MetaHandle) {
     let ledger = MemoryLedger::global();
     let plan = ledger.plan();
     metrics::gauge!("eddyline_memory_limit_bytes").set(plan.limit() as f64);
@@ -33,6 +34,10 @@ pub(super) async fn watch(store: Store) {
         cached.record(store.cached_bytes());
         buffered.record(store.buffered_bytes());
         series.publish(ledger);
+        for (name, share) in ledger.groups() {
+            let limits = meta.catalog().resource_groups.limits_of(&name);
+            share.set_limits(limits.cpu_percent, limits.memory_percent);
+        }
         // The system can drop the pages of the program's code.
         let code = status_bytes("RssFile").unwrap_or(0).min(plan.limit() as u64 / 8);
         let used = (status_bytes("RssAnon").unwrap_or(0) + code) as usize;

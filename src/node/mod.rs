@@ -114,7 +114,7 @@ impl Node {
         eddyline_udf::set_python_interpreter(&config.python);
         create_data_dir(&config.data_dir)?;
         let core = Box::pin(start_core(&config)).await?;
-        let pressure = memory_pressure::watch(core.store.clone());
+        let pressure = memory_pressure::watch(core.store.clone(), core.meta.clone());
         spawn::task("memory-pressure", core.stop.clone().run_until_cancelled_owned(pressure));
         let meta = core.meta.clone();
         let stop = core.stop.clone();

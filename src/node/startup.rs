@@ -202,6 +202,7 @@ fn node_info(config: &Config, cluster: &ClusterConfig) -> NodeInfo {
         version: env!("CARGO_PKG_VERSION").into(),
         started_ms: clock::unix_millis(),
         is_drained: false,
+        resource_group: cluster.resource_group.clone(),
         client_address: cluster
             .roles
             .contains(&NodeRole::Frontend)

@@ -353,6 +353,7 @@ impl SystemState for NodeSystemState {
                     Some(_) => "running".into(),
                 },
                 address: node.address,
+                resource_group: node.resource_group,
                 started_ms: node.started_ms,
                 version: node.version,
             };
@@ -364,6 +365,7 @@ impl SystemState for NodeSystemState {
             None => (0, "starting"),
         });
         vec![NodeRow {
+            resource_group: None,
             id,
             address: self.address.clone(),
             roles: "meta,compute,compactor,frontend".into(),

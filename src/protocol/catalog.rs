@@ -364,6 +364,11 @@ pub struct Catalog {
         serialize_with = "crate::codec::added_in::<27, _, _>"
     )]
     pub lagging: BTreeMap<JobId, crate::lag::JobLag>,
+    #[serde(
+        deserialize_with = "crate::codec::since::<27, _, _>",
+        serialize_with = "crate::codec::added_in::<27, _, _>"
+    )]
+    pub resource_groups: crate::resource_group::ResourceGroups,
 }
 
 impl Catalog {

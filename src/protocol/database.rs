@@ -133,3 +133,13 @@ impl CatalogChange {
         self
     }
 }
+
+impl CatalogChange {
+    /// Whether it is CREATE DATABASE, perhaps with a resource group.
+    pub fn creates_database(&self) -> bool {
+        match self {
+            CatalogChange::Batch(changes) => changes.first().is_some_and(Self::creates_database),
+            other => matches!(other, CatalogChange::CreateDatabase { .. }),
+        }
+    }
+}

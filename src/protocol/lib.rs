@@ -39,6 +39,7 @@ pub mod persistent;
 pub mod plan;
 pub mod privileges;
 pub mod replacement;
+pub mod resource_group;
 pub mod role;
 pub mod row_action;
 pub mod sequence;

@@ -59,6 +59,12 @@ pub struct NodeInfo {
     pub started_ms: u64,
     /// No shards are placed on it until it restarts.
     pub is_drained: bool,
+    /// The group whose jobs it runs.
+    #[serde(
+        deserialize_with = "crate::codec::since::<27, _, _>",
+        serialize_with = "crate::codec::added_in::<27, _, _>"
+    )]
+    pub resource_group: Option<String>,
 }
 
 /// An administrator's command for one node.

@@ -4,6 +4,7 @@ use crate::command::{ChangeOutcome, ChangeRejection, RejectionCode};
 use crate::state::MetaState;
 use eddyline_protocol::catalog::{DEFAULT_SCHEMA, FIRST_OID};
 use eddyline_protocol::database::{DatabaseDef, split_schema, stored_schema};
+use eddyline_protocol::resource_group::GroupMember;
 use eddyline_types::ObjectId;
 
 impl MetaState {
@@ -47,6 +48,7 @@ impl MetaState {
         self.drop_relations(&ids)?;
         let catalog = self.change_catalog();
         catalog.databases.remove(name);
+        catalog.resource_groups.members.remove(&GroupMember::Database(name.to_owned()));
         catalog.schemas.retain(|schema| !is_inside(schema));
         catalog.schema_owners.retain(|schema, _| !is_inside(schema));
         catalog.default_privileges.retain(|default_privileges, _| {

@@ -26,6 +26,7 @@ pub mod placement;
 mod raft;
 mod replace;
 pub mod request;
+mod resource_groups;
 mod roles;
 pub mod shard_offer;
 mod shard_tasks;

@@ -120,6 +120,7 @@ impl MetaState {
             C::Store(change) => Ok(self.change_store(change)),
             C::Spend(spend) => self.spend(spend),
             C::Lag(change) => self.change_lag(change),
+            C::Group(change) => self.change_group(change),
             C::SetFaults(faults) => self.set_faults(faults),
             C::ExpirePredecessors(now_ms) => Ok(self.expire_predecessors(*now_ms)),
         }

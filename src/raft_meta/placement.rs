@@ -37,6 +37,18 @@ pub fn attachment(job: &Job) -> Option<BarrierMutation> {
     (!edges.is_empty()).then_some(BarrierMutation::Attach { edges })
 }
 
+/// The nodes that may get shards, with their resource groups.
+pub type UsableNodes = BTreeMap<NodeId, Option<String>>;
+
+/// The nodes of a group. Without any, those of no group take its place, and else all.
+fn nodes_of(nodes: &UsableNodes, group: Option<&str>) -> Vec<NodeId> {
+    let of = |group| {
+        Vec::from_iter(nodes.iter().filter(|(_, of)| of.as_deref() == group).map(|(id, _)| *id))
+    };
+    let found = [group, None].into_iter().map(of).find(|found| !found.is_empty());
+    found.unwrap_or_else(|| nodes.keys().copied().collect())
+}
+
 /// Chooses a node for every shard of jobs that are built together. The result includes their
 /// upstream fragments.
 ///
@@ -49,20 +61,21 @@ pub fn place(
     jobs: &[BuildJob],
     running: &ShardPlacement,
     load: &BTreeMap<NodeId, usize>,
-    nodes: &BTreeSet<NodeId>,
+    usable: &UsableNodes,
     queue_node: Option<NodeId>,
 ) -> ShardPlacement {
     let mut load: BTreeMap<NodeId, usize> =
-        nodes.iter().map(|node| (*node, load.get(node).copied().unwrap_or(0))).collect();
+        usable.keys().map(|node| (*node, load.get(node).copied().unwrap_or(0))).collect();
     let mut places = ShardPlacement::new();
-    let Some(first) = nodes.first().copied() else { return places };
+    let Some(first) = nodes_of(usable, None).first().copied() else { return places };
     let entry = std::cell::LazyCell::new(|| {
-        running_queue_node(catalog, running, nodes)
-            .or(queue_node.filter(|node| nodes.contains(node)))
+        running_queue_node(catalog, running, usable)
+            .or(queue_node.filter(|node| usable.contains_key(node)))
             .unwrap_or(first)
     });
     for BuildJob { job, .. } in jobs {
-        let mut order: Vec<NodeId> = nodes.iter().copied().collect();
+        let nodes = nodes_of(usable, catalog.group_of_job(job.id));
+        let mut order = nodes.clone();
         order.sort_by_key(|node| (load[node], *node));
         for fragment in &job.graph.fragments {
             let chosen: Vec<NodeId> = match fragment.parallelism {
@@ -129,11 +142,15 @@ pub fn place(
 fn running_queue_node(
     catalog: &Catalog,
     running: &ShardPlacement,
-    nodes: &BTreeSet<NodeId>,
+    nodes: &UsableNodes,
 ) -> Option<NodeId> {
     let fragments = catalog.jobs.values().flat_map(|job| &job.graph.fragments);
     let queues = fragments.filter(|fragment| matches!(fragment.head, FragmentHead::Dml { .. }));
-    queues.filter_map(|queue| running.get(&queue.id)).flatten().copied().find(|n| nodes.contains(n))
+    queues
+        .filter_map(|queue| running.get(&queue.id))
+        .flatten()
+        .copied()
+        .find(|n| nodes.contains_key(n))
 }
 
 /// The nodes with shards of a job, and those with upstream shards, which need routes to it.
@@ -143,12 +160,13 @@ pub fn hosts(job: &Job, places: &ShardPlacement) -> BTreeSet<NodeId> {
     fragments.filter_map(|id| places.get(&id)).flatten().copied().collect()
 }
 
-/// Whether a new placement would put fewer shards on unusable nodes, or spread them more evenly.
+/// Whether a new placement would put fewer shards on unusable nodes or on those of other groups, or
+/// spread them more evenly.
 pub fn would_improve(
     catalog: &Catalog,
     jobs: &[BuildJob],
     running: &ShardPlacement,
-    nodes: &BTreeSet<NodeId>,
+    nodes: &UsableNodes,
 ) -> bool {
     let own: BTreeSet<FragmentId> =
         jobs.iter().flat_map(|j| &j.job.graph.fragments).map(|f| f.id).collect();
@@ -157,7 +175,26 @@ pub fn would_improve(
     let queue_node = running_queue_node(catalog, running, nodes);
     let mut anew = place(catalog, jobs, &others, &load(&others), nodes, queue_node);
     anew.extend(others);
-    cost(&anew, nodes) < cost(running, nodes)
+    let cost = |places| {
+        let (outside, imbalance) = cost(places, nodes);
+        (
+            outside,
+            jobs.iter().map(|build| strays(catalog, &build.job, places, nodes)).sum::<usize>(),
+            imbalance,
+        )
+    };
+    cost(&anew) < cost(running)
+}
+
+/// The shards of a job that could be on the nodes of its group, and are not.
+fn strays(catalog: &Catalog, job: &Job, places: &ShardPlacement, nodes: &UsableNodes) -> usize {
+    let own = nodes_of(nodes, catalog.group_of_job(job.id));
+    let is_free = |fragment: &&Fragment| {
+        !matches!(fragment.parallelism, Parallelism::SameAs(_))
+            && !matches!(fragment.head, FragmentHead::Dml { .. })
+    };
+    let shards = job.graph.fragments.iter().filter(is_free).filter_map(|of| places.get(&of.id));
+    shards.flatten().filter(|node| !own.contains(node)).count()
 }
 
 /// The number of shards on each node.
@@ -168,10 +205,10 @@ pub fn load(places: &ShardPlacement) -> BTreeMap<NodeId, usize> {
 }
 
 /// The number of shards on unusable nodes, and the imbalance of the rest.
-fn cost(places: &ShardPlacement, nodes: &BTreeSet<NodeId>) -> (usize, usize) {
+fn cost(places: &ShardPlacement, nodes: &UsableNodes) -> (usize, usize) {
     let load = load(places);
     let outside =
-        load.iter().filter(|(node, _)| !nodes.contains(node)).map(|(_, shards)| shards).sum();
+        load.iter().filter(|(node, _)| !nodes.contains_key(node)).map(|(_, shards)| shards).sum();
     (outside, load.values().map(|shards| shards * shards).sum())
 }
 

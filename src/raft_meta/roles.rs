@@ -8,6 +8,7 @@ use crate::state::MetaState;
 use eddyline_protocol::Catalog;
 use eddyline_protocol::catalog::FIRST_OID;
 use eddyline_protocol::privileges::{DefaultPrivilege, PUBLIC_ROLE, Privilege, PrivilegeObject};
+use eddyline_protocol::resource_group::GroupMember;
 use eddyline_protocol::role::{AccessToken, ROOT, ROOT_OID, RoleDef, RoleOptions};
 
 /// Tokens that a user may have.
@@ -18,7 +19,7 @@ fn refused(code: RejectionCode, message: String) -> ChangeRejection {
 }
 
 /// Whether there is such a role; `root` may be missing in the catalog.
-fn check_role(catalog: &Catalog, name: &str) -> Result<(), ChangeRejection> {
+pub(crate) fn check_role(catalog: &Catalog, name: &str) -> Result<(), ChangeRejection> {
     if name == ROOT || catalog.roles.contains_key(name) {
         return Ok(());
     }
@@ -136,6 +137,9 @@ impl MetaState {
             .default_privileges
             .retain(|default_privileges, _| !names.contains(&default_privileges.owner));
         catalog.tokens.retain(|_, token| !names.contains(&token.user));
+        let members = &mut catalog.resource_groups.members;
+        members
+            .retain(|member, _| !matches!(member, GroupMember::Role(name) if names.contains(name)));
         Ok(ChangeOutcome::Done)
     }
 

@@ -103,6 +103,7 @@ mod tests {
             client_address: None,
             started_ms: 0,
             is_drained: false,
+            resource_group: None,
         };
         let mut state = MetaState {
             nodes: [(NodeId(1), info.clone()), (NodeId(2), info)].into(),

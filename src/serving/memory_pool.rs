@@ -80,11 +80,16 @@ impl MemoryPool for QueryMemoryPool {
 pub(crate) struct OwnedMemoryPool {
     shared: Arc<dyn MemoryPool>,
     held: Mutex<eddyline_ledger::MemoryReservation>,
+    owner: MemoryOwner,
 }
 
 impl OwnedMemoryPool {
     pub(crate) fn new(shared: Arc<dyn MemoryPool>, owner: &MemoryOwner) -> Self {
-        OwnedMemoryPool { shared, held: Mutex::new(owner.reservation(MemoryKind::Query)) }
+        OwnedMemoryPool {
+            shared,
+            owner: owner.clone(),
+            held: Mutex::new(owner.reservation(MemoryKind::Query)),
+        }
     }
 }
 
@@ -132,8 +137,15 @@ impl MemoryPool for OwnedMemoryPool {
         resources_err!("{} could not reserve {additional} bytes.", reservation.consumer().name())
     }
 
+    /// What its resource group may not use counts as reserved, so that a join spills in time.
     fn reserved(&self) -> usize {
-        self.shared.reserved()
+        let unavailable = match (self.owner.group_memory(), self.shared.memory_limit()) {
+            (Some((held, limit)), MemoryLimit::Finite(all)) => {
+                all.saturating_sub(limit.saturating_sub(held))
+            }
+            _ => 0,
+        };
+        self.shared.reserved().max(unavailable)
     }
 
     fn memory_limit(&self) -> MemoryLimit {

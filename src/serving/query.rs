@@ -278,7 +278,8 @@ pub async fn run(
         let attempt = async |state: &SessionState| {
             let planning = state.query_planner().create_physical_plan(&plan, state);
             let physical = scope_async(&check, planning).await.map_err(into_datafusion)??;
-            let physical = physical::finish(interruptible(physical, &cancel)?, &plan, &sizes)?;
+            let physical =
+                physical::finish(interruptible(physical, &cancel)?, &plan, &sizes, &owner)?;
             if let Some(profile) = &profile {
                 profile.keep(&physical);
             }

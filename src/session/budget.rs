@@ -193,8 +193,9 @@ impl MemoryCharge {
         let total = &self.account.0.budget.0;
         let mib = |bytes: usize| bytes.div_ceil(1 << 20);
         let message = format!(
-            "out of memory: could not reserve {} MiB more for this client",
-            mib(bytes.saturating_sub(self.bytes()))
+            "out of memory: could not reserve {} MiB more for this client{}",
+            mib(bytes.saturating_sub(self.bytes())),
+            self.reservation.group_clause(bytes).unwrap_or_default()
         );
         let (own, all) =
             (self.account.0.held.load(Ordering::Relaxed), total.held.load(Ordering::Relaxed));

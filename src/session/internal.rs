@@ -54,7 +54,8 @@ pub fn internal_session(frontend: &Frontend, database: &str) -> Result<Session> 
 
 /// The same with only the privileges of an object's owner.
 pub(crate) fn owner_session(frontend: &Frontend, database: &str, owner: &str) -> Result<Session> {
-    let limits = SessionLimits { total: frontend.limits().sessions(true), of_user: None };
+    let limits =
+        SessionLimits { total: frontend.limits().sessions(true), of_user: None, group: None };
     Session::admitted(frontend.clone(), internal_options(owner, database), limits)
 }
 

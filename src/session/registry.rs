@@ -38,6 +38,26 @@ struct SessionRegistryState {
 }
 
 impl SessionRegistryState {
+    fn check_room(&self, user: &str, limits: &SessionLimits) -> Result<()> {
+        let reaches = |limit: Option<u32>, counts: &dyn Fn(&SessionEntry) -> bool| {
+            let open =
+                self.by_id.iter().filter(|(id, entry)| counts(entry) && !self.feeds.contains(id));
+            limit.is_some_and(|limit| open.count() >= limit as usize)
+        };
+        let message = if self.by_id.len() - self.feeds.len() >= limits.total {
+            "sorry, too many clients already".to_owned()
+        } else if reaches(limits.of_user, &|entry| entry.options.user == user) {
+            format!("too many connections for role \"{user}\"")
+        } else if let Some((group, limit)) = &limits.group
+            && reaches(*limit, &|entry| entry.memory.name().group.as_ref() == Some(group))
+        {
+            format!("too many connections for resource group \"{group}\"")
+        } else {
+            return Ok(());
+        };
+        Err(Error::new(ErrorKind::Unavailable, SqlState::TOO_MANY_CONNECTIONS, message))
+    }
+
     /// Starts at random, because another node may still hold the locks of a write from before this
     /// node's restart.
     fn next_lock_owner(&mut self) -> i32 {
@@ -47,10 +67,11 @@ impl SessionRegistryState {
 }
 
 /// How many sessions may be open, a new one included.
-#[derive(Clone, Copy)]
 pub(crate) struct SessionLimits {
     pub total: usize,
     pub of_user: Option<u32>,
+    /// Its resource group, and how many sessions that may have.
+    pub group: Option<(String, Option<u32>)>,
 }
 
 /// The part of a session that other sessions can access.
@@ -208,25 +229,7 @@ impl SessionRegistry {
         if sessions.closed {
             return Err(CancelReason::Shutdown.error());
         }
-        if sessions.by_id.len() - sessions.feeds.len() >= limits.total {
-            return Err(Error::new(
-                ErrorKind::Unavailable,
-                SqlState::TOO_MANY_CONNECTIONS,
-                "sorry, too many clients already",
-            ));
-        }
-        let counts = |(id, entry): &(&i32, &Arc<SessionEntry>)| {
-            entry.options.user == options.user && !sessions.feeds.contains(id)
-        };
-        let has = || sessions.by_id.iter().filter(counts).count();
-        if limits.of_user.is_some_and(|limit| has() >= limit as usize) {
-            let message = format!("too many connections for role \"{}\"", options.user);
-            return Err(Error::new(
-                ErrorKind::Unavailable,
-                SqlState::TOO_MANY_CONNECTIONS,
-                message,
-            ));
-        }
+        sessions.check_room(&options.user, &limits)?;
         let id = loop {
             sessions.last_id = sessions.last_id.checked_add(1).unwrap_or(1);
             if !sessions.by_id.contains_key(&sessions.last_id) {
@@ -248,8 +251,11 @@ impl SessionRegistry {
         let entry = Arc::new(SessionEntry {
             key,
             lock_owner: sessions.next_lock_owner().into(),
-            memory: MemoryLedger::global()
-                .owner(OwnerName { session: Some(id), ..OwnerName::of_role(&options.user) }),
+            memory: MemoryLedger::global().owner(OwnerName {
+                session: Some(id),
+                group: limits.group.map(|(name, _)| name),
+                ..OwnerName::of_role(&options.user)
+            }),
             options,
             started_ms: clock::unix_millis(),
             activity: Mutex::new(activity),

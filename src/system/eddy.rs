@@ -53,6 +53,7 @@ pub(crate) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn Tabl
         "nodes" => nodes(ctx),
         "sessions" => sessions(ctx),
         "memory" => memory(ctx),
+        "resource_groups" => super::resource_groups::table(ctx),
         "settings" => settings(ctx),
         "audit" => super::audit::audit(ctx),
         "tokens" => super::privileges::tokens(ctx),
@@ -490,7 +491,7 @@ fn memory(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
     LazyTable::of_rows(move |rows| {
         let catalog = ctx.view.catalog();
         for LedgerEntry { kind, owner, bytes } in MemoryLedger::global().entries() {
-            let OwnerName { role, object, session } = owner;
+            let OwnerName { role, object, session, .. } = owner;
             if role.as_ref().is_none_or(|role| ctx.may_see_role(&catalog, role)) {
                 let (kind, bytes) = (kind.name().into(), bytes as u64);
                 rows.push(MemoryRow { kind, role, object, session, bytes });

@@ -552,6 +552,24 @@ system_tables! {
         bytes: u64,
     }
 
+    /// One row per [resource group](../resource-groups.md).
+    resource_groups: ResourceGroupsRow {
+        /// Name of the group.
+        name: String,
+        /// Its share of each node's cores; NULL if it has no limit.
+        cpu_percent: Option<i32>,
+        /// Its share of each node's memory limit.
+        memory_percent: Option<i32>,
+        /// Sessions that it may have on each node.
+        max_connections: Option<i32>,
+        /// Its roles, separated by commas.
+        roles: String,
+        /// Its databases.
+        databases: String,
+        /// The IDs of its compute nodes.
+        nodes: String,
+    }
+
     /// The effective configuration of this node.
     settings: SettingsRow {
         /// Setting name.

@@ -28,6 +28,7 @@ mod pg_sequence;
 mod pg_sessions;
 pub mod postgres;
 mod privileges;
+mod resource_groups;
 mod risingwave;
 mod routines;
 mod row;

@@ -248,6 +248,7 @@ pub struct NodeRow {
     pub started_ms: u64,
     /// Program version.
     pub version: String,
+    pub resource_group: Option<String>,
 }
 
 /// One setting of the node.

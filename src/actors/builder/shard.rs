@@ -227,13 +227,19 @@ impl ShardRegistry {
             yielded_nanos: 0,
             is_cancelled: Arc::new(AtomicBool::new(false)),
             memory: self.memory.clone(),
+            group: None,
         }
     }
 
     /// A compute node may get a job before its catalog entry.
     pub(crate) fn owner_of(&self, job: JobId) -> OwnerName {
-        match self.config().catalog.borrow().relations.get(&job.into()) {
-            Some(relation) => OwnerName::of_role(&relation.owner).with_object(&relation.name),
+        let catalog = self.config().catalog.borrow();
+        let group = catalog.group_of_job(job).map(str::to_owned);
+        match catalog.relations.get(&job.into()) {
+            Some(relation) => OwnerName {
+                group,
+                ..OwnerName::of_role(&relation.owner).with_object(&relation.name)
+            },
             None => OwnerName::default().with_object(&format!("job {job}")),
         }
     }
@@ -252,6 +258,7 @@ impl ShardRegistry {
         let ctx = self.shard_context(site, operators.stats);
         ShardTask {
             is_state_written: false,
+            is_idle: false,
             slowness: (job.graph.backfills().next().is_some() && !self.host().is_inline())
                 .then(|| Arc::new(SlownessWatch::new(self.clone(), job.id, &ctx.outputs))),
             throttle: (identity.is_backfill && job.status == JobStatus::Creating)

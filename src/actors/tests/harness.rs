@@ -101,7 +101,7 @@ pub fn build(
     running: &mut ShardPlacement,
     nodes: &[NodeId],
 ) -> BuildRequest {
-    let nodes = nodes.iter().copied().collect();
+    let nodes = nodes.iter().map(|node| (*node, None)).collect();
     let places = eddyline_raft_meta::placement::place(
         &Catalog::default(),
         &jobs,

@@ -99,6 +99,7 @@ async fn shard_context() -> ShardContext {
     let store = open_store().await;
     job.graph.tables.iter().for_each(|t| store.register(t));
     ShardContext {
+        group: None,
         memory: crate::memory::StateMemory::new(u64::MAX),
         outputs: ShardOutputs::default(),
         reader: StateReader::new(store, tables, 0..256, true, Epoch::ZERO),

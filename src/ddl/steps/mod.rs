@@ -290,9 +290,19 @@ impl<'a> DdlRun<'a> {
                 }
                 constraints::check_deferred(self.session, Some(relation.id), self.cancel).await?;
             }
-            CatalogChange::CreateDatabase { .. } => {
+            create if create.creates_database() => {
                 return database::change(self.session, change, "CREATE DATABASE", self.cancel)
                     .await;
+            }
+            // Only meta knows the groups that nodes name.
+            CatalogChange::Group(_) => {
+                return database::change(
+                    self.session,
+                    change,
+                    "a change of resource groups",
+                    self.cancel,
+                )
+                .await;
             }
             _ => {}
         }

@@ -2,6 +2,7 @@
 
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::database::DEFAULT_DATABASE;
+use eddyline_protocol::resource_group::{GroupChange, GroupMember};
 use eddyline_protocol::role::ROOT;
 use eddyline_sql::bind::Binder;
 use eddyline_sql::parse::DatabaseTree;
@@ -24,14 +25,16 @@ pub(crate) fn bind(binder: &Binder<'_>, tree: &DatabaseTree) -> Result<BoundStat
         {
             Err(Error::user(SqlState::UNDEFINED_OBJECT, format!("role \"{owner}\" does not exist")))
         }
-        DatabaseTree::Create { name, owner, .. } => {
+        DatabaseTree::Create { name, owner, resource_group, .. } => {
             let owner = owner.clone().unwrap_or_else(|| binder.context.user.to_owned());
-            Ok(DdlStatement::of_change(
-                "CREATE DATABASE",
-                CatalogChange::CreateDatabase { name: name.clone(), owner },
-                false,
-            )
-            .into())
+            let create = CatalogChange::CreateDatabase { name: name.clone(), owner };
+            let member = GroupMember::Database(name.clone());
+            let assign = super::resource_groups::assignment(member, resource_group.as_deref());
+            let change = match assign {
+                GroupChange::Assign(_, None) => create,
+                assign => CatalogChange::Batch(vec![create, CatalogChange::Group(assign)]),
+            };
+            Ok(DdlStatement::of_change("CREATE DATABASE", change, false).into())
         }
         DatabaseTree::Drop { name, .. } if name == binder.context.database => {
             Err(Error::user(SqlState::OBJECT_IN_USE, "cannot drop the currently open database"))

@@ -21,6 +21,7 @@ mod rebinding;
 mod relocate;
 pub(super) mod rename;
 pub(super) mod replace;
+mod resource_groups;
 pub(super) mod roles;
 pub(super) mod schemas;
 pub(super) mod sequences;

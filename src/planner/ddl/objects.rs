@@ -55,6 +55,7 @@ pub(crate) fn bind_object(binder: &Binder<'_>, tree: &ObjectTree) -> Result<Boun
         Tree::Refresh { name } => refresh(binder, name),
         Tree::RefreshSchema { kind, name } => refresh_schema(binder, *kind, name),
         Tree::Cdc(tree) => cdc::bind_statement(binder, tree),
+        Tree::ResourceGroup(tree) => super::resource_groups::bind(binder, tree),
         Tree::Role(tree) => roles::bind_role(binder, tree),
         Tree::Privileges(tree) => bind_privileges(binder, tree),
         Tree::CreateSubscription(tree) => bind_subscription(binder, tree),

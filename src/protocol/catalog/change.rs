@@ -223,4 +223,9 @@ pub enum CatalogChange {
     ),
     /// Sets or clears entries of `Catalog::lagging`.
     Lag(#[serde(serialize_with = "crate::codec::needs::<27, _, _>")] crate::lag::LagChange),
+    /// Defines a resource group, or changes its members.
+    Group(
+        #[serde(serialize_with = "crate::codec::needs::<27, _, _>")]
+        crate::resource_group::GroupChange,
+    ),
 }

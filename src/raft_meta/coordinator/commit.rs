@@ -242,6 +242,13 @@ impl BarrierCoordinator {
                 None => drop(dropped.insert(id)),
             }
         }
+        let (old, new) = (&self.catalog, &state.catalog);
+        let has_members =
+            !old.resource_groups.members.is_empty() || !new.resource_groups.members.is_empty();
+        // Any DDL may change the owner of a job.
+        if has_members && old.version != new.version {
+            self.balance_soon();
+        }
         (self.catalog, self.version) = (state.catalog.clone(), state.version.id);
         self.note_drained(state);
         self.note_salvaged(&state.version.salvaging);

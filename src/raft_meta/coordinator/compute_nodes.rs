@@ -7,6 +7,7 @@ use super::domain::InFlightBarrier;
 use super::{BarrierCoordinator, BuildTarget, CoordinatorEffect, CoordinatorEvent};
 use crate::placement;
 use eddyline_protocol::control::{BuildJob, BuildRequest, ExecutorEvent, ShardPlacement};
+use eddyline_protocol::node::NodeInfo;
 use eddyline_protocol::plan::FragmentHead;
 use eddyline_protocol::{Barrier, BarrierKind, Job, VersionDelta};
 use eddyline_types::ErrorCause;
@@ -44,6 +45,8 @@ pub(super) struct ComputeNodes {
     nodes: BTreeSet<NodeId>,
     /// Nodes marked for draining.
     drained: BTreeSet<NodeId>,
+    /// The resource groups of those that have one.
+    groups: BTreeMap<NodeId, String>,
     /// Nodes of the previous leader. Waiting briefly for them avoids placing everything on the
     /// first to connect.
     expected: BTreeSet<NodeId>,
@@ -132,15 +135,21 @@ impl ComputeNodes {
     }
 
     /// Nodes eligible for new shards; all nodes if all are drained.
-    pub fn usable(&self) -> BTreeSet<NodeId> {
-        let usable: BTreeSet<NodeId> = self.nodes.difference(&self.drained).copied().collect();
-        if usable.is_empty() { self.nodes.clone() } else { usable }
+    pub fn usable(&self) -> placement::UsableNodes {
+        let is_any_left = !self.nodes.is_subset(&self.drained);
+        let usable = self.nodes.iter().filter(|node| !is_any_left || !self.drained.contains(node));
+        usable.map(|node| (*node, self.groups.get(node).cloned())).collect()
     }
 
-    /// Returns whether the set changed.
-    pub fn set_drained(&mut self, drained: BTreeSet<NodeId>) -> bool {
-        let changes = self.drained != drained;
-        self.drained = drained;
+    /// Takes over which nodes are drained, and their groups. Returns whether that has changed.
+    pub fn follow(&mut self, nodes: &BTreeMap<NodeId, NodeInfo>) -> bool {
+        let drained = nodes.iter().filter(|(_, node)| node.is_drained).map(|(id, _)| *id).collect();
+        let groups = nodes
+            .iter()
+            .filter_map(|(id, node)| Some((*id, node.resource_group.clone()?)))
+            .collect();
+        let changes = self.drained != drained || self.groups != groups;
+        (self.drained, self.groups) = (drained, groups);
         changes
     }
 
@@ -151,7 +160,7 @@ impl ComputeNodes {
 
     /// Whether other nodes can take over a node's shards.
     pub fn is_replaceable(&self, node: NodeId) -> bool {
-        self.drained.contains(&node) && !self.usable().contains(&node)
+        self.drained.contains(&node) && !self.usable().contains_key(&node)
     }
 
     fn hosts_of<'a>(&'a self, jobs: &'a [JobId]) -> BTreeSet<NodeId> {

@@ -28,11 +28,9 @@ impl BarrierCoordinator {
         self.balance_at_us = Some(self.now.mono_us + DEBOUNCE_US);
     }
 
-    /// Updates the set of draining nodes.
+    /// Follows which nodes are drained, and their groups.
     pub(super) fn note_drained(&mut self, state: &MetaState) {
-        let drained =
-            state.nodes.iter().filter(|(_, node)| node.is_drained).map(|(id, _)| *id).collect();
-        if self.compute_nodes.set_drained(drained) {
+        if self.compute_nodes.follow(&state.nodes) {
             self.balance_at_us = Some(self.now.mono_us);
             self.progress = true;
         }

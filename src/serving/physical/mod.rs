@@ -9,6 +9,7 @@
 
 mod adapter;
 mod batch_sizes;
+mod cpu_share;
 mod hash_join;
 mod projection;
 mod pushdown;
@@ -30,6 +31,7 @@ pub(crate) use term_scan::TermScan;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_plan::ExecutionPlan;
 use eddyline_expr::rules::{self, PhysicalRule};
+use eddyline_ledger::MemoryOwner;
 use std::sync::Arc;
 
 /// A physical operator with its inputs.
@@ -48,7 +50,12 @@ pub(crate) fn finish(
     plan: Plan,
     logical: &LogicalPlan,
     sizes: &BatchSizes,
+    owner: &MemoryOwner,
 ) -> datafusion::common::Result<Plan> {
     let plan = window::replace_all(sort_orders::hide_from_aggregates(plan)?, logical)?;
-    recursion::take_over(projection::split_all(sizes.apply(plan)?)?)
+    let plan = projection::split_all(sizes.apply(plan)?)?;
+    recursion::take_over(match owner.group().filter(|group| group.has_cpu_limit()) {
+        Some(group) => cpu_share::limit_all(plan, group)?,
+        None => plan,
+    })
 }

@@ -155,9 +155,7 @@ impl Retryable for StatementRun<'_> {
 /// it: it acts on, or waits for, what is committed.
 fn runs_alone(session: &Session, bound: &BoundStatement) -> bool {
     match bound {
-        BoundStatement::Ddl(ddl)
-            if matches!(ddl.steps[..], [DdlStep::Change(CatalogChange::CreateDatabase { .. })]) =>
-        {
+        BoundStatement::Ddl(ddl) if matches!(&ddl.steps[..], [DdlStep::Change(change)] if change.creates_database() || matches!(change, CatalogChange::Group(_))) => {
             true
         }
         BoundStatement::CreateRelation(_) | BoundStatement::Ddl(_) => {

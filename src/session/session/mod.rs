@@ -127,8 +127,16 @@ impl Session {
         let catalog = frontend.catalog();
         options.proof.complete(&catalog, &options.user);
         options.proof.check_role(&catalog, &options.user)?;
+        let is_superuser = catalog.is_superuser(&options.user);
+        let group = catalog.resource_groups.of(&options.user, &options.database).map(|name| {
+            let limits = catalog.resource_groups.limits_of(name);
+            let share = eddyline_ledger::MemoryLedger::global().group(name);
+            share.set_limits(limits.cpu_percent, limits.memory_percent);
+            (name.to_owned(), limits.max_connections.filter(|_| !is_superuser))
+        });
         let limits = SessionLimits {
-            total: frontend.limits().sessions(catalog.is_superuser(&options.user)),
+            group,
+            total: frontend.limits().sessions(is_superuser),
             of_user: catalog.roles.get(&options.user).and_then(|role| role.max_sessions),
         };
         Session::admitted(frontend, options, limits)

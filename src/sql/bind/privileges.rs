@@ -242,6 +242,10 @@ fn check_change(binder: &Binder<'_>, change: &CatalogChange) -> Result<()> {
         }
         CatalogChange::Comment { relation: NEW_RELATION, .. } => Ok(()),
         CatalogChange::CreateDatabase { .. } => superuser_required("create databases"),
+        CatalogChange::Batch(_) if change.creates_database() => {
+            superuser_required("create databases")
+        }
+        CatalogChange::Group(_) => superuser_required("change resource groups"),
         CatalogChange::Batch(_)
         | CatalogChange::Publish(_)
         | CatalogChange::Rewire { .. }

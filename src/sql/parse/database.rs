@@ -6,8 +6,17 @@ use sqlparser::tokenizer::Token;
 
 #[derive(Clone, Debug)]
 pub enum DatabaseTree {
-    Create { name: String, owner: Option<String>, if_not_exists: bool },
-    Drop { name: String, if_exists: bool, is_forced: bool },
+    Create {
+        name: String,
+        owner: Option<String>,
+        resource_group: Option<String>,
+        if_not_exists: bool,
+    },
+    Drop {
+        name: String,
+        if_exists: bool,
+        is_forced: bool,
+    },
 }
 
 /// `None`: another statement.
@@ -26,6 +35,7 @@ pub(super) fn parse(c: &mut TokenCursor<'_>) -> Result<Option<DatabaseTree>> {
         return Ok(None);
     }
     let (if_not_exists, name, mut owner) = (c.if_not_exists(), c.identifier()?, None);
+    let mut resource_group = None;
     c.eat_words(&["with"]);
     while c.peek().is_some() {
         let option = c.identifier()?;
@@ -41,6 +51,10 @@ pub(super) fn parse(c: &mut TokenCursor<'_>) -> Result<Option<DatabaseTree>> {
                 owner = Some(value);
                 continue;
             }
+            "resource_group" => {
+                resource_group = Some(value);
+                continue;
+            }
             "encoding" => &["utf8", "utf-8", "unicode"],
             "template" => &["template0", "template1"],
             "locale" | "lc_collate" | "lc_ctype" => &["c", "posix", "c.utf-8", "c.utf8"],
@@ -54,5 +68,5 @@ pub(super) fn parse(c: &mut TokenCursor<'_>) -> Result<Option<DatabaseTree>> {
             );
         }
     }
-    Ok(Some(DatabaseTree::Create { name, owner, if_not_exists }))
+    Ok(Some(DatabaseTree::Create { name, owner, resource_group, if_not_exists }))
 }

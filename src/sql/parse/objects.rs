@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 /// A statement about a catalog object.
 #[derive(Clone, Debug)]
 pub enum ObjectTree {
+    ResourceGroup(super::ResourceGroupTree),
     /// `CREATE SECRET name [WITH (backend = 'meta')] AS 'value'`; `ALTER SECRET name AS 'value'`.
     SetSecret {
         name: String,
@@ -269,6 +270,7 @@ type ObjectRule = fn(&mut TokenCursor<'_>) -> Result<Option<ObjectTree>>;
 
 /// The first rule that matches wins.
 const RULES: &[ObjectRule] = &[
+    |c| Ok(super::resource_groups::parse(c)?.map(ObjectTree::ResourceGroup)),
     parse_rename,
     |c| Ok(parse_relocation(c)),
     |c| Ok(privileges::parse_privileges(c)?.map(ObjectTree::Privileges)),

@@ -167,6 +167,7 @@ const CHANGES: &[(&str, &str, Rule)] = &[
     ("Store", "", Internal),
     ("Spend", "", Internal),
     ("Lag", "", Internal),
+    ("Group", "CREATE RESOURCE GROUP made", Superuser),
     (
         "SetBackfillRateLimit",
         "ALTER MATERIALIZED VIEW private.copy SET backfill_rate_limit = 1",
@@ -333,6 +334,7 @@ const TABLES: &[(&str, Visible)] = &[
     ("nodes", Visible::All),
     ("sessions", Visible::Rows("\"user\" = 'u'")),
     ("settings", Visible::All),
+    ("resource_groups", Visible::All),
     ("memory", Visible::Rows("role IS NULL OR role = 'u'")),
     ("audit", Visible::Rows("\"user\" = 'u'")),
     ("tokens", Visible::Rows("\"user\" = 'u'")),

@@ -82,6 +82,7 @@ pub async fn run(
         meta: (1..=3).map(|i| format!("meta{i}:{PORT}")).collect(),
         listen: ([0, 0, 0, 0], PORT).into(),
         advertise: format!("{name}:{PORT}"),
+        resource_group: None,
         node_timeout: Duration::from_secs(2),
         election_timeout: Duration::from_millis(600),
         force_new_cluster: false,

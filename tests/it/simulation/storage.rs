@@ -93,6 +93,7 @@ impl World {
             meta: vec!["main".into()],
             listen: ([0, 0, 0, 0], 0).into(),
             advertise: node.into(),
+            resource_group: None,
             node_timeout: Duration::from_secs(2),
             election_timeout: Duration::from_millis(600),
             force_new_cluster: false,

@@ -250,6 +250,7 @@ fn a_node_that_is_to_have_no_shards_gives_them_away_after_a_checkpoint() {
             version,
             client_address: None,
             started_ms: 0,
+            resource_group: None,
             is_drained,
         })
     };
