@@ -13,13 +13,15 @@ from harness import TIMEOUT
 pytestmark = pytest.mark.cluster_full
 
 REQUEST_SLOTS = 256
+SUPERUSER_SLOTS = 16
+WAITING = "SELECT count(*) FROM pg_stat_activity WHERE query = 'SELECT pg_advisory_xact_lock(1)'"
 
 
 @contextlib.contextmanager
 def overloaded(server):
     server.run("SELECT pg_advisory_lock(1)")
     with contextlib.ExitStack() as stack:
-        for _ in range(REQUEST_SLOTS):
+        for taken in range(1, REQUEST_SLOTS + SUPERUSER_SLOTS + 1):
             connection = stack.enter_context(
                 contextlib.closing(
                     http.client.HTTPConnection(server.http.removeprefix("http://"))
@@ -31,10 +33,8 @@ def overloaded(server):
                 "SELECT pg_advisory_xact_lock(1)",
                 {"content-type": "text/plain"},
             )
-        server.expect(
-            "SELECT count(*) FROM pg_stat_activity WHERE query = 'SELECT pg_advisory_xact_lock(1)'",
-            [(str(REQUEST_SLOTS),)],
-        )
+            if taken >= REQUEST_SLOTS:
+                server.expect(WAITING, [(str(taken),)])
         yield
     server.run("SELECT pg_advisory_unlock(1)")
 
