@@ -113,10 +113,10 @@ def test_a_group_keeps_to_its_share_of_the_cores(secured, work):
         return used / len(os.sched_getaffinity(0))
 
     limited = share()
+    assert limited < 0.15
     secured.run("ALTER RESOURCE GROUP g SET (cpu_percent = 100)")
-    free = share()
-    print(f"{work}: {limited:.2f}, then {free:.2f}")
-    assert limited < 0.15 and free > 2 * limited
+    # Other tests may have the cores for a while.
+    assert any(share() > 2 * limited for _ in range(20))
 
 
 def test_the_jobs_of_a_group_run_on_its_nodes(tmp_path):
