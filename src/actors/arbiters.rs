@@ -5,6 +5,7 @@ use crate::host::TaskHost;
 use crate::message::{MailboxMessage, ShardAddress};
 use crate::shard::ShardActor;
 use actix_rt::{Arbiter, ArbiterHandle, System};
+use eddyline_env::scheduling::SchedulingClass;
 use eddyline_env::spawn;
 use eddyline_types::{Error, Result};
 use futures::future::BoxFuture;
@@ -26,6 +27,9 @@ impl ArbiterPool {
             let system = System::new();
             system.block_on(async move {
                 let arbiters: Vec<Arbiter> = (0..count.max(1)).map(|_| Arbiter::new()).collect();
+                for arbiter in &arbiters {
+                    arbiter.spawn_fn(|| SchedulingClass::Shard.enter());
+                }
                 // The caller of `start` is waiting for this message.
                 let _ = tx.send(arbiters.iter().map(Arbiter::handle).collect::<Vec<_>>());
                 // An error means that the handle was dropped: stop too.

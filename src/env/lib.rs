@@ -12,6 +12,7 @@ mod job_series;
 pub mod metrics;
 pub mod panics;
 pub mod random;
+pub mod scheduling;
 pub mod simulation;
 pub mod spawn;
 pub mod watchdog;

@@ -3,6 +3,7 @@
 //! and must not delay heartbeats. The [`watchdog`] covers what sessions compute inline.
 #![allow(clippy::disallowed_methods)]
 
+use crate::scheduling::SchedulingClass;
 use crate::{clock, simulation, watchdog};
 use parking_lot::{Condvar, Mutex};
 use rayon::iter::{IndexedParallelIterator, IntoParallelRefIterator, ParallelIterator};
@@ -12,7 +13,6 @@ use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::OnceLock;
 use std::time::Duration;
-use thread_priority::{ThreadPriority, ThreadPriorityValue};
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 pub use tokio::task::JoinHandle;
 
@@ -24,8 +24,7 @@ struct DedicatedRuntime {
     name: &'static str,
     /// `None`: one for each core.
     threads: Option<usize>,
-    /// From 0 to 100; the default is 50. Lower values let barriers and connections run first.
-    priority: u8,
+    class: SchedulingClass,
     stack_bytes: usize,
 }
 
@@ -42,37 +41,34 @@ const STACK_BYTES: usize = (8 << 20) * STACK_FACTOR;
 /// few threads have one.
 pub const DEEP_STACK_BYTES: usize = 256 << 20;
 
-/// With a niceness of 10.
 static QUERIES: DedicatedRuntime = DedicatedRuntime {
     runtime: OnceLock::new(),
     name: "query",
     threads: Some(QUERY_THREADS),
-    priority: 25,
+    class: SchedulingClass::Query,
     stack_bytes: 2 * STACK_BYTES,
 };
-/// The same for deep plans, which are walked by recursion.
+/// For deep plans, which are walked by recursion.
 static DEEP_QUERIES: DedicatedRuntime = DedicatedRuntime {
     runtime: OnceLock::new(),
     name: "deep-query",
     threads: Some(4),
-    priority: 25,
+    class: SchedulingClass::Query,
     stack_bytes: DEEP_STACK_BYTES,
 };
-/// With a niceness of 5, so that shards process rows before sources read more.
 static SOURCES: DedicatedRuntime = DedicatedRuntime {
     runtime: OnceLock::new(),
     name: "source",
     threads: None,
-    priority: 37,
+    class: SchedulingClass::Producer,
     stack_bytes: STACK_BYTES,
 };
 
-/// With the priority of the shards, which wait for them.
 static STATE_READS: DedicatedRuntime = DedicatedRuntime {
     runtime: OnceLock::new(),
     name: "state-read",
     threads: None,
-    priority: 50,
+    class: SchedulingClass::Shard,
     stack_bytes: STACK_BYTES,
 };
 
@@ -105,10 +101,7 @@ impl DedicatedRuntime {
     /// Marks the calling thread as dedicated and sets its priority.
     fn settle(&self) {
         IS_DEDICATED_THREAD.set(true);
-        // Best effort: not every system has thread priorities.
-        if let Ok(priority) = ThreadPriorityValue::try_from(self.priority) {
-            let _ = ThreadPriority::Crossplatform(priority).set_for_current();
-        }
+        self.class.enter();
     }
 }
 

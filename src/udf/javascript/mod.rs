@@ -109,6 +109,7 @@ impl JavaScriptThread {
         let (own, control) = (routine.clone(), thread.control.clone());
         let started =
             eddyline_env::spawn::thread_with_stack("javascript", THREAD_STACK_BYTES, move || {
+                eddyline_env::scheduling::SchedulingClass::Producer.enter();
                 run(&own, &control, allocator, loaded, &received)
             });
         started.map_err(|error| runtime::unavailable(routine, &format!("no thread: {error}")))?;

@@ -72,6 +72,9 @@ impl PythonWorker {
         let mut process = command(program)
             .spawn()
             .map_err(|error| absent(&format!("does not start: {error}")))?;
+        if let Some(id) = process.id() {
+            eddyline_env::scheduling::SchedulingClass::Producer.set_time_slice(id);
+        }
         let (input, output) = process
             .stdin
             .take()

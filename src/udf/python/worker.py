@@ -597,6 +597,7 @@ class Worker:
 def main() -> None:
     # The server ends its workers itself.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
+    os.nice(5)
     definition = json.loads(receive()[1])
     result = pa.ipc.open_stream(receive()[1]).schema.field(0)
     with contextlib.suppress(ValueError, OSError):
