@@ -143,6 +143,11 @@ impl MemoryReservation {
         self.bytes
     }
 
+    /// All that its owner holds.
+    pub fn owner_bytes(&self) -> usize {
+        self.owner.0.bytes()
+    }
+
     /// Records memory that exists already, or a release.
     pub fn record(&mut self, bytes: usize) {
         let change = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));

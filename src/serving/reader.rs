@@ -23,6 +23,7 @@ use futures::stream::{BoxStream, StreamExt};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 
 /// A range of table keys.
 pub type TableKeyRange = (Bound<Vec<u8>>, Bound<Vec<u8>>);
@@ -46,6 +47,7 @@ pub struct RelationReader {
     log: Option<Arc<ReadLog>>,
     missing: Vec<MissingValue>,
     conditions: Vec<ScanCondition>,
+    buffered_bytes: Option<Arc<AtomicUsize>>,
 }
 
 impl std::fmt::Debug for RelationReader {
@@ -95,6 +97,7 @@ impl RelationReader {
             relation,
             missing,
             conditions: Vec::new(),
+            buffered_bytes: None,
             desc: Arc::new(desc),
             schema,
             weighted,
@@ -119,6 +122,7 @@ impl RelationReader {
             log: None,
             missing: Vec::new(),
             conditions: Vec::new(),
+            buffered_bytes: None,
         }
     }
 
@@ -154,6 +158,11 @@ impl RelationReader {
         self.conditions
             .retain(|condition| self.missing.iter().all(|value| value.column != condition.column));
         self
+    }
+
+    /// See [`ScanOptions::buffered_bytes`].
+    pub(crate) fn reporting_to(&self, buffered_bytes: &Arc<AtomicUsize>) -> Self {
+        RelationReader { buffered_bytes: Some(buffered_bytes.clone()), ..self.clone() }
     }
 
     /// All columns of the relation, hidden ones included.
@@ -209,7 +218,11 @@ impl RelationReader {
     ) -> BoxStream<'static, Result<RecordBatch>> {
         let (columns, missing) =
             (options.columns.clone().unwrap_or_default(), self.missing.clone());
-        let options = ScanOptions { conditions: self.conditions.clone(), ..options };
+        let options = ScanOptions {
+            conditions: self.conditions.clone(),
+            buffered_bytes: self.buffered_bytes.clone(),
+            ..options
+        };
         self.snapshot
             .scan_ranges(self.desc.id, self.epoch, ranges, options)
             .map(move |batch| filled(batch?, &columns, &missing))

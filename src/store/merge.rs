@@ -105,7 +105,7 @@ pub(crate) struct BlockMerger {
     streak: (usize, u32),
 }
 
-/// [`MergeOptions::batch_bytes`] of scans and compactions.
+/// [`MergeOptions::batch_bytes`] of compactions and spilled runs.
 pub(crate) const BATCH_BYTES: usize = 2 << 20;
 /// Wins in a row before a longer stretch is looked for: the search costs a few comparisons.
 const STREAK: u32 = 3;
@@ -157,6 +157,11 @@ impl BlockMerger {
     /// The inputs that need their next block; each must be fed, with `None` at its end.
     pub(crate) fn take_needed(&mut self) -> Vec<usize> {
         std::mem::take(&mut self.needed)
+    }
+
+    /// The bytes of an input's current block.
+    pub(crate) fn input_bytes(&self, input: usize) -> usize {
+        self.inputs[input].block.as_deref().map_or(0, SortedBlock::memory_bytes)
     }
 
     /// Gives an input its next block (the one before in reverse).

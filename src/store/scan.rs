@@ -19,9 +19,12 @@ use futures::{FutureExt, StreamExt};
 use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Approximate number of rows per batch.
 const BATCH_ROWS: usize = 4096;
+/// The same in bytes. A query holds several batches of each partition while its client is slow.
+const BATCH_BYTES: usize = 512 << 10;
 /// Blocks that all local runs together read ahead.
 const AHEAD_BLOCKS: usize = 1024;
 
@@ -160,6 +163,7 @@ struct RangeScan {
     schema: SchemaRef,
     with_keys: bool,
     left: usize,
+    buffered_bytes: Option<Arc<AtomicUsize>>,
 }
 
 impl RangeScan {
@@ -201,7 +205,7 @@ impl RangeScan {
             reverse: options.reverse,
             keys: options.with_keys,
             batch_rows: BATCH_ROWS.min(left),
-            batch_bytes: crate::merge::BATCH_BYTES,
+            batch_bytes: BATCH_BYTES,
             slice_rows: slice_rows.min(left),
             epoch,
             history: None,
@@ -211,6 +215,7 @@ impl RangeScan {
             schema,
             with_keys: options.with_keys,
             left,
+            buffered_bytes: options.buffered_bytes,
         }))
     }
 
@@ -219,6 +224,9 @@ impl RangeScan {
             return Ok(None);
         }
         let Some(block) = self.reader.next().await? else { return Ok(None) };
+        if let Some(bytes) = &self.buffered_bytes {
+            bytes.store(self.reader.buffered_bytes(), Ordering::Relaxed);
+        }
         let rows = block.rows.num_rows().min(self.left);
         self.left -= rows;
         let mut columns = block.rows.columns().to_vec();
@@ -343,6 +351,8 @@ pub struct ScanOptions {
     pub read_ahead: Option<crate::ReadAhead>,
     /// Rows that fail one of these may be left out.
     pub conditions: Vec<crate::ScanCondition>,
+    /// Set with each batch to what the scan has read from files and not returned yet.
+    pub buffered_bytes: Option<Arc<AtomicUsize>>,
 }
 
 impl Default for ScanOptions {
@@ -355,6 +365,7 @@ impl Default for ScanOptions {
             with_keys: false,
             read_ahead: None,
             conditions: Vec::new(),
+            buffered_bytes: None,
         }
     }
 }

@@ -16,6 +16,7 @@ mod pushdown;
 pub(crate) mod recursion;
 mod runtime_filter;
 mod scan;
+mod scan_memory;
 mod sequence_order;
 mod sort_orders;
 mod term_scan;
@@ -28,9 +29,11 @@ pub(crate) use hash_join::HybridHashJoinExec;
 pub(crate) use scan::RelationScanExec;
 pub(crate) use term_scan::TermScan;
 
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_plan::ExecutionPlan;
 use eddyline_expr::rules::{self, PhysicalRule};
+use eddyline_expr::walk::WalkTree;
 use eddyline_ledger::MemoryOwner;
 use std::sync::Arc;
 
@@ -52,6 +55,12 @@ pub(crate) fn finish(
     sizes: &BatchSizes,
     owner: &MemoryOwner,
 ) -> datafusion::common::Result<Plan> {
+    plan.for_each(|node| {
+        if let Some(scan) = node.downcast_ref::<RelationScanExec>() {
+            scan.set_owner(owner);
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
     let plan = window::replace_all(sort_orders::hide_from_aggregates(plan)?, logical)?;
     let plan = projection::split_all(sizes.apply(plan)?)?;
     recursion::take_over(match owner.group().filter(|group| group.has_cpu_limit()) {

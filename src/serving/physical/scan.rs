@@ -1,7 +1,7 @@
 //! The scan of a stored relation. Its partitions are ranges of vnodes.
 
 use super::runtime_filter::PushedFilter;
-use super::{Plan, TermScan};
+use super::{Plan, TermScan, scan_memory};
 use crate::failure::into_datafusion;
 use crate::key_range;
 use crate::provider::RelationTable;
@@ -20,12 +20,14 @@ use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties,
     SendableRecordBatchStream,
 };
+use eddyline_ledger::{MemoryKind, MemoryOwner};
 use eddyline_store::ScanCondition;
 use eddyline_types::{VNODE_COUNT, VNode, vnode};
 use futures::{Stream, StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use std::cmp::Ordering;
 use std::ops::Range;
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock};
 
 /// Seeking a key costs as much as scanning this many rows.
@@ -46,6 +48,7 @@ pub(crate) struct RelationScanExec {
     /// first row is wanted.
     access: Arc<OnceLock<(RelationReader, Vec<Expr>)>>,
     terms: Option<Arc<TermScan>>,
+    owner: Arc<OnceLock<MemoryOwner>>,
     properties: Arc<PlanProperties>,
     metrics: ExecutionPlanMetricsSet,
 }
@@ -111,7 +114,7 @@ impl RelationScanExec {
             Boundedness::Bounded,
         );
         let properties = Arc::new(properties.with_scheduling_type(SchedulingType::Cooperative));
-        let (runtime_filters, access, metrics) = Default::default();
+        let (runtime_filters, access, owner, metrics) = Default::default();
         let terms = (key_range::fixed(desc, &filters) < desc.key.len())
             .then(|| table.term_scan(&filters))
             .flatten()
@@ -125,6 +128,7 @@ impl RelationScanExec {
             runtime_filters,
             access,
             terms,
+            owner,
             properties,
             metrics,
         }))
@@ -133,6 +137,11 @@ impl RelationScanExec {
     /// It applies to the partitions that have not started.
     pub(super) fn add_filter(&self, column: usize, filter: PushedFilter) {
         self.runtime_filters.lock().push((column, filter));
+    }
+
+    /// Its memory is reserved for this owner.
+    pub(super) fn set_owner(&self, owner: &MemoryOwner) {
+        self.owner.get_or_init(|| owner.clone());
     }
 
     fn choose_access(&self) -> (RelationReader, Vec<Expr>) {
@@ -164,6 +173,7 @@ impl RelationScanExec {
     async fn rows(
         &self,
         partition: usize,
+        buffered_bytes: &Arc<AtomicUsize>,
     ) -> eddyline_types::Result<impl Stream<Item = Result<RecordBatch>> + use<>> {
         let vnodes = self.partitions[partition].clone();
         let found = match &self.terms {
@@ -172,7 +182,7 @@ impl RelationScanExec {
         };
         let scan = || {
             let (reader, filters) = self.access.get_or_init(|| self.choose_access());
-            reader.scan(
+            reader.reporting_to(buffered_bytes).scan(
                 key_range::ranges(reader.desc(), filters, vnodes)?,
                 self.columns.clone(),
                 self.limit,
@@ -252,12 +262,14 @@ impl ExecutionPlan for RelationScanExec {
     }
 
     fn execute(&self, partition: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let scan = self.clone();
-        let rows =
-            futures::stream::once(
-                async move { scan.rows(partition).await.map_err(into_datafusion) },
-            )
-            .try_flatten();
+        let (scan, buffered_bytes) = (self.clone(), Arc::new(AtomicUsize::new(0)));
+        let reported = buffered_bytes.clone();
+        let started = async move { scan.rows(partition, &reported).await.map_err(into_datafusion) };
+        let mut rows = futures::stream::once(started).try_flatten().boxed();
+        if let Some(owner) = self.owner.get() {
+            let held = owner.reservation(MemoryKind::Query);
+            rows = scan_memory::reserving(rows, buffered_bytes, held);
+        }
         Ok(datafusion::physical_plan::coop::make_cooperative(Box::pin(
             RecordBatchStreamAdapter::new(self.schema(), rows),
         )))

@@ -73,6 +73,8 @@ pub(crate) struct FileCursor {
     left: Range<usize>,
     /// The next ones of those, in order of reading.
     fetched: VecDeque<EncodedBlock>,
+    /// The size of the last request, which stays allocated while a block of it is left.
+    fetched_bytes: usize,
     /// The file's position for the prefetcher.
     position: Option<usize>,
     is_long: bool,
@@ -128,6 +130,7 @@ impl FileChain {
                 left,
                 is_long,
                 fetched: VecDeque::new(),
+                fetched_bytes: 0,
                 position,
             });
         }
@@ -226,6 +229,7 @@ impl FileChain {
             blocks.reverse();
         }
         cursor.fetched = blocks.into();
+        cursor.fetched_bytes = bytes;
         Ok(())
     }
 }
@@ -304,6 +308,16 @@ impl MergeReader {
                 MergeStep::Need => self.feed().await?,
             }
         }
+    }
+
+    /// What it has read from files and not returned yet.
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        let of_source = |(input, source): (usize, &BlockSource)| {
+            let BlockSource::Files(chain) = source else { return 0 };
+            let fetched = chain.current.as_ref().map_or(0, |cursor| cursor.fetched_bytes);
+            fetched + self.merge.input_bytes(input)
+        };
+        self.sources.iter().enumerate().map(of_source).sum()
     }
 
     async fn feed(&mut self) -> Result<()> {

@@ -225,6 +225,7 @@ pub fn random_scan(
     }
     let options = ScanOptions {
         conditions: Vec::new(),
+        buffered_bytes: None,
         range,
         columns: [None, Some(vec![1]), Some(vec![1, 0]), Some(vec![]), Some(vec![0])]
             [rng.random_range(0..5usize)]
