@@ -3,6 +3,7 @@
 use crate::harness::http::request_with;
 use crate::harness::{TestServer, rows, run};
 use serde_json::{Value, json};
+use std::time::{Duration, Instant};
 
 const INSERT: &str = "/v1/tables/t/rows";
 
@@ -81,9 +82,15 @@ async fn a_matching_etag_gets_not_modified() {
         let path = format!("/v1/tables/t/rows{query}");
         let get =
             |headers: &[(&str, &str)]| request_with(&server.http, "GET", &path, headers, None);
-        let first = get(&[]);
-        let tag = first.header("etag").unwrap_or_else(|| panic!("{query} has no ETag")).to_owned();
-        let known = get(&[("if-none-match", &tag)]);
+        // The epoch still advances for a few barriers after a write.
+        let deadline = Instant::now() + Duration::from_secs(60);
+        let (tag, known) = loop {
+            let tag = get(&[]).header("etag").expect("an ETag").to_owned();
+            let known = get(&[("if-none-match", &tag)]);
+            if known.header("etag") == Some(tag.as_str()) || Instant::now() > deadline {
+                break (tag, known);
+            }
+        };
         assert_eq!(
             (known.status, known.body.as_str(), known.header("etag")),
             (304, "", Some(tag.as_str()))
