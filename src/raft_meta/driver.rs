@@ -81,6 +81,8 @@ pub(crate) enum NodeEvent {
     },
     Down {
         node: NodeId,
+        /// Its executor. The node may have connected again since.
+        connection: std::sync::Weak<dyn ShardExecutor>,
         error: Error,
     },
     Reported {
@@ -201,7 +203,11 @@ impl CoordinatorDriver {
                 }
                 self.step(CoordinatorEvent::NodeUp { node });
             }
-            NodeEvent::Down { node, error } => {
+            NodeEvent::Down { node, connection, error } => {
+                let current = self.executors.get(&node).map(Arc::downgrade);
+                if !current.is_some_and(|current| current.ptr_eq(&connection)) {
+                    return;
+                }
                 self.executors.remove(&node);
                 self.step(CoordinatorEvent::NodeDown {
                     node,

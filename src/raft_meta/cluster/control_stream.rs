@@ -5,8 +5,10 @@
 //! and offers them to the next leader that it finds: see `follower` and `coordinator::adoption`.
 
 use crate::driver::NodeEvent;
+use crate::raft::RaftNode;
 use async_trait::async_trait;
 use bytes::Bytes;
+use eddyline_env::clock;
 use eddyline_protocol::control::{BuildRequest, ExecutorEvent, ShardExecutor};
 use eddyline_protocol::{Barrier, codec};
 use eddyline_rpc::{RpcStream, SendHalf};
@@ -19,6 +21,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
+/// How long a leader that cannot confirm its term waits to be deposed, before it reports a lost node.
+const DEPOSITION_WAIT: Duration = Duration::from_secs(1);
 /// How long a send may make no progress.
 const SEND_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -142,6 +146,7 @@ impl ShardExecutor for RemoteExecutor {
 
 /// The leader's side of the stream.
 pub(crate) async fn serve(
+    raft: &RaftNode,
     nodes: &mpsc::UnboundedSender<NodeEvent>,
     node: NodeId,
     has_offer: bool,
@@ -154,7 +159,9 @@ pub(crate) async fn serve(
     let offer = if has_offer { Some(next(&mut receiving).await?.ok_or_else(left)?) } else { None };
     let (orders, mut queue) = mpsc::unbounded_channel();
     let answers: Arc<Mutex<PendingResponses>> = Arc::default();
-    let executor = Arc::new(RemoteExecutor { orders, answers: answers.clone() });
+    let executor: Arc<dyn ShardExecutor> =
+        Arc::new(RemoteExecutor { orders, answers: answers.clone() });
+    let connection = Arc::downgrade(&executor);
     let deposed = || Error::unavailable("this node is no longer the meta leader");
     nodes.send(NodeEvent::Up { node, executor, offer }).map_err(|_| deposed())?;
     let send_orders = async {
@@ -184,6 +191,14 @@ pub(crate) async fn serve(
         result = listen => result,
     };
     let error = result.as_ref().err().cloned().unwrap_or_else(deposed);
-    let _ = nodes.send(NodeEvent::Down { node, error });
+    // The node may have left for the next leader, which will adopt the shards that this one would
+    // now reset on the other nodes.
+    let confirmed = async {
+        if raft.read_index().await.is_err() {
+            nodes.closed().await;
+        }
+    };
+    clock::timeout(DEPOSITION_WAIT, confirmed).await;
+    let _ = nodes.send(NodeEvent::Down { node, connection, error });
     result
 }

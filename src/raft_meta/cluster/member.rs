@@ -302,7 +302,7 @@ impl RpcHandler for MemberService {
                     let node: NodeId = codec::decode(&opening)?;
                     let nodes = self.member.leader_state()?.nodes;
                     let has_offer = method == method::CONTROL_STREAM_WITH_OFFER;
-                    control_stream::serve(&nodes, node, has_offer, stream).await
+                    control_stream::serve(&self.member.raft, &nodes, node, has_offer, stream).await
                 }
                 method::READ_LEASE => {
                     let LeaderState { leases, requests, .. } = self.member.leader_state()?;
