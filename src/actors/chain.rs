@@ -521,7 +521,7 @@ impl OperatorChain {
             }
             self.note_memory(level, ctx);
             let mut slot = self.levels.remove(level);
-            let (slot, result) = match spawn::computing(async move {
+            let (slot, result) = match spawn::long_step(move || {
                 let result = slot.run(call);
                 (slot, result)
             })

@@ -352,14 +352,18 @@ pub fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) ->
     }
     let shared = handle();
     static POOL: OnceLock<Runtime> = OnceLock::new();
-    blocking_pool(&POOL, &shared).spawn_blocking(move || {
+    blocking_pool(&POOL, &shared, None).spawn_blocking(move || {
         let _entered = shared.enter();
         work()
     })
 }
 
 /// The shared runtime's own pool would give each of its hundreds of threads a deep stack.
-fn blocking_pool(pool: &OnceLock<Runtime>, shared: &Handle) -> Handle {
+fn blocking_pool(
+    pool: &OnceLock<Runtime>,
+    shared: &Handle,
+    class: Option<SchedulingClass>,
+) -> Handle {
     // A test's paused clock waits only for blocking work of its own runtime.
     if shared.runtime_flavor() != RuntimeFlavor::MultiThread {
         return shared.clone();
@@ -367,6 +371,7 @@ fn blocking_pool(pool: &OnceLock<Runtime>, shared: &Handle) -> Handle {
     let build = || {
         Builder::new_current_thread()
             .thread_name("blocking")
+            .on_thread_start(move || class.into_iter().for_each(SchedulingClass::enter))
             .thread_stack_size(STACK_BYTES)
             .build()
             .expect("a runtime without threads")
@@ -388,7 +393,20 @@ where
         return simulated(Box::pin(future));
     }
     static POOL: OnceLock<Runtime> = OnceLock::new();
-    blocking_pool(&POOL, &handle).spawn_blocking(move || handle.block_on(future))
+    blocking_pool(&POOL, &handle, None).spawn_blocking(move || handle.block_on(future))
+}
+
+/// Runs an operator's step that is long anyway, so that the short ones of other jobs come first.
+pub fn long_step<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    if simulation::is_on() {
+        return simulated(Box::pin(async move { work() }));
+    }
+    let shared = handle();
+    static POOL: OnceLock<Runtime> = OnceLock::new();
+    blocking_pool(&POOL, &shared, Some(SchedulingClass::Producer)).spawn_blocking(move || {
+        let _entered = shared.enter();
+        work()
+    })
 }
 
 /// Runs a future that may block on its own thread. There is no runtime, so it cannot use timers or

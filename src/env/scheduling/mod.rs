@@ -14,9 +14,10 @@ use thread_priority::{ThreadPriority, ThreadPriorityValue};
 pub enum SchedulingClass {
     /// Shards, and what they wait for. The default niceness.
     Shard,
-    /// Sources and user-defined functions. A niceness of 5, so that shards run first.
+    /// Sources, user-defined functions and long steps. A niceness of about 5, so that shards run
+    /// first.
     Producer,
-    /// A niceness of 10, so that barriers and connections run first.
+    /// A niceness of about 10, so that barriers and connections run first.
     Query,
 }
 
