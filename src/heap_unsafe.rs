@@ -1,5 +1,7 @@
-//! jemalloc options and per-thread allocation counters.
+//! jemalloc options, per-thread allocation counters, and purging.
 
+use std::ffi::{c_char, c_int, c_void};
+use std::ptr::null_mut;
 use tikv_jemalloc_ctl::thread::{self, ThreadLocal};
 
 /// Returns freed memory to the system after 500 ms, also for idle threads.
@@ -28,4 +30,22 @@ pub(crate) fn held_by_thread() -> i64 {
         taken.wrapping_sub(given).cast_signed()
     };
     COUNTERS.with(|counters| counters.as_ref().map_or(0, difference))
+}
+
+/// Returns the free pages of all arenas to the system now.
+#[allow(unsafe_code)]
+pub(crate) fn purge() {
+    // The wrappers of `tikv_jemalloc_ctl` all read or write a value, which this command forbids.
+    unsafe extern "C" {
+        #[link_name = "_rjem_mallctl"]
+        fn mallctl(
+            name: *const c_char,
+            old: *mut c_void,
+            old_size: *mut usize,
+            new: *mut c_void,
+            new_size: usize,
+        ) -> c_int;
+    }
+    // SAFETY: the name is a C string, and no value is passed. 4096 is `MALLCTL_ARENAS_ALL`.
+    unsafe { mallctl(c"arena.4096.purge".as_ptr(), null_mut(), null_mut(), null_mut(), 0) };
 }

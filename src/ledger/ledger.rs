@@ -1,7 +1,7 @@
 //! The sums of all reservations, and the ways to make room.
 
 use crate::owner::OwnerState;
-use crate::{GroupShare, MemoryKind, MemoryOwner, MemoryPlan, OwnerName};
+use crate::{GroupShare, MemoryKind, MemoryOwner, MemoryPlan, MemoryPressure, OwnerName};
 use eddyline_types::{Error, ErrorKind, SqlState};
 use parking_lot::Mutex;
 use std::cmp::Reverse;
@@ -34,6 +34,7 @@ pub struct MemoryLedger {
     pub(crate) owners: Mutex<BTreeMap<u64, Weak<OwnerState>>>,
     caches: Mutex<Vec<Weak<dyn EvictableCache>>>,
     pub(crate) groups: Mutex<BTreeMap<String, Arc<GroupShare>>>,
+    pub pressure: MemoryPressure,
 }
 
 pub(crate) fn mib(bytes: usize) -> usize {
@@ -49,6 +50,7 @@ impl MemoryLedger {
             owners: Mutex::default(),
             caches: Mutex::default(),
             groups: Mutex::default(),
+            pressure: MemoryPressure::default(),
         })
     }
 

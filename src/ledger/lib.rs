@@ -8,6 +8,7 @@ mod kind;
 mod ledger;
 mod owner;
 mod plan;
+mod pressure;
 #[cfg(test)]
 mod tests;
 
@@ -16,3 +17,4 @@ pub use kind::MemoryKind;
 pub use ledger::{EvictableCache, LedgerEntry, MemoryLedger};
 pub use owner::{MemoryOwner, MemoryReservation, OwnerName};
 pub use plan::MemoryPlan;
+pub use pressure::MemoryPressure;

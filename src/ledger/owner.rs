@@ -148,6 +148,11 @@ impl MemoryReservation {
         self.owner.0.bytes()
     }
 
+    /// Lets other owners go first while [pressure](crate::MemoryPressure) is high.
+    pub async fn wait_for_turn(&self) {
+        self.owner.ledger().pressure.wait_for_turn(self.owner.0.id).await;
+    }
+
     /// Records memory that exists already, or a release.
     pub fn record(&mut self, bytes: usize) {
         let change = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));

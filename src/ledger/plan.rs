@@ -40,6 +40,11 @@ impl MemoryPlan {
         self.limit / 8
     }
 
+    /// The size of the process from which [pressure](crate::MemoryPressure) is high.
+    pub fn pressure_bytes(self) -> usize {
+        self.limit - (self.limit / 20).max(48 << 20).min(self.limit / 8)
+    }
+
     /// A reader that holds less is not cancelled when the process exceeds its limit.
     pub fn large_reader_bytes(self) -> usize {
         self.limit / 32

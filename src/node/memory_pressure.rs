@@ -1,19 +1,22 @@
 //! Reconciles the ledger with the memory that the process really has, and publishes it.
 //!
-//! Above the limit, plans and idle function engines are evicted and the block cache shrinks. If that
-//! does not help, the largest reader is cancelled. Resource groups get their new limits here too.
+//! Near the limit, freed pages go back to the system at once, and large queries take turns. Above
+//! it, plans and idle function engines are evicted and the block cache shrinks. If that does not
+//! help, the largest reader is cancelled. Resource groups get their new limits here too.
 
 use super::memory::status_bytes;
 use eddyline_env::clock;
-use eddyline_ledger::{LedgerEntry, MemoryKind, MemoryLedger, OwnerName};
+use eddyline_ledger::{LedgerEntry, MemoryKind, MemoryLedger, MemoryPlan, OwnerName};
 use eddyline_raft_meta::MetaHandle;
 use eddyline_store::Store;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_millis(500);
-/// While the process has more than half of its limit.
+/// While large work runs, or the process has more than half of its limit.
 const SHORT_INTERVAL: Duration = Duration::from_millis(50);
+/// While large work runs and it has more than three quarters.
+const SHORTEST_INTERVAL: Duration = Duration::from_millis(10);
 /// The allocator takes this long to return what was freed.
 const RELEASE_TIME: Duration = Duration::from_millis(600);
 /// No reader is cancelled below this. The process needs most of a smaller limit for itself.
@@ -38,9 +41,13 @@ pub(super) async fn watch(store: Store, meta: MetaHandle) {
             let limits = meta.catalog().resource_groups.limits_of(&name);
             share.set_limits(limits.cpu_percent, limits.memory_percent);
         }
-        // The system can drop the pages of the program's code.
-        let code = status_bytes("RssFile").unwrap_or(0).min(plan.limit() as u64 / 8);
-        let used = (status_bytes("RssAnon").unwrap_or(0) + code) as usize;
+        let mut used = used_bytes(plan);
+        let is_near = used > plan.pressure_bytes().max(MIN_CANCEL_BYTES);
+        ledger.pressure.set_high(is_near);
+        if is_near {
+            ledger.pressure.purge();
+            used = used_bytes(plan);
+        }
         if used > plan.limit() {
             ledger.evict(used - plan.limit());
             store.resize_block_cache(least_cache);
@@ -53,8 +60,22 @@ pub(super) async fn watch(store: Store, meta: MetaHandle) {
             ledger.revoke_largest_reader(plan.large_reader_bytes());
             exceeded_since = None;
         }
-        clock::sleep(if used > plan.limit() / 2 { SHORT_INTERVAL } else { INTERVAL }).await;
+        let is_working = ledger.work_bytes() > plan.limit() / 64;
+        let interval = if is_working && used > plan.limit() / 4 * 3 {
+            SHORTEST_INTERVAL
+        } else if is_working || used > plan.limit() / 2 {
+            SHORT_INTERVAL
+        } else {
+            INTERVAL
+        };
+        clock::sleep(interval).await;
     }
+}
+
+fn used_bytes(plan: MemoryPlan) -> usize {
+    // The system can drop the pages of the program's code.
+    let code = status_bytes("RssFile").unwrap_or(0).min(plan.limit() as u64 / 8);
+    (status_bytes("RssAnon").unwrap_or(0) + code) as usize
 }
 
 /// The gauges of the ledger.
