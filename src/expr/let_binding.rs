@@ -10,17 +10,17 @@ use crate::encode::{column_name, positional_schema, too_deep};
 use crate::functions::{BOUND_CHAT, CHAT, EMBEDDING};
 use crate::guard::{ROUTINE_PREFIX, guarded};
 use crate::walk::WalkTree;
-use arrow::array::RecordBatch;
+use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::datatypes::{DataType, Field, FieldRef, Schema};
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{Column, DataFusionError, Result, internal_err};
 use datafusion::logical_expr::{
     ColumnarValue, Expr, ExprSchemable, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF,
-    ScalarUDFImpl, Signature, Volatility,
+    ScalarUDFImpl, Signature, TypeSignature, Volatility,
 };
 use eddyline_types::Error;
 use std::hash::{Hash, Hasher};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// Operators and calls in an operand that is still copied.
 const MAX_COPIED: usize = 64;
@@ -38,6 +38,11 @@ pub(crate) fn expanded_size(expr: &Expr, limit: usize) -> usize {
     let mut size = 0;
     expr.has(|part| {
         size += usize::from(!matches!(part, Expr::Literal(..) | Expr::Column(_)));
+        size += if function_of(part).is_some_and(|function| function.is_sealed) {
+            MAX_COPIED
+        } else {
+            0
+        };
         if let (true, Expr::ScalarFunction(call)) = (is_coalesce(part), part) {
             for copied in &call.args[..call.args.len() - 1] {
                 size += if size < limit { expanded_size(copied, limit - size) } else { 0 };
@@ -70,7 +75,7 @@ pub fn bind(expr: Expr, operands: &[&Expr]) -> Expr {
     let is_operand = |part: &Expr| operands.contains(&part);
     match abstracted(expr.clone(), &is_operand, HiddenCalls::Pure, &mut args) {
         Some(body) if !args.is_empty() && !(0..operands.len()).any(is_ambiguous) => {
-            LetFunction::call(body, args)
+            LetFunction::new(body).call(args)
         }
         _ => expr,
     }
@@ -105,7 +110,7 @@ fn abstracted(
     body.ok().filter(|_| is_closed).map(|body| body.data)
 }
 
-fn may_be_hidden(node: &Expr, hidden: HiddenCalls) -> bool {
+pub(crate) fn may_be_hidden(node: &Expr, hidden: HiddenCalls) -> bool {
     match node {
         Expr::ScalarFunction(call) => {
             hidden == HiddenCalls::All
@@ -131,7 +136,7 @@ fn may_be_hidden(node: &Expr, hidden: HiddenCalls) -> bool {
 }
 
 /// Whether evaluating it for rows that do not need it can make no difference.
-fn is_input(expr: &Expr) -> bool {
+pub(crate) fn is_input(expr: &Expr) -> bool {
     match expr {
         Expr::Column(_) | Expr::ScalarSubquery(_) => true,
         // Such as `now()`, which only the optimizer can evaluate.
@@ -165,7 +170,7 @@ pub(crate) fn bind_in_coalesce(expr: Expr, hidden: HiddenCalls) -> Result<Transf
                 .map(|arg| abstracted(arg.clone(), &is_input, hidden, &mut inputs));
             if let Some(body) = [Some(variable(0))].into_iter().chain(later).collect() {
                 args.truncate(at);
-                args.push(LetFunction::call(func.call(body), inputs));
+                args.push(LetFunction::new(func.call(body)).call(inputs));
             }
         }
         let bound = if args.len() == 1 { args.remove(0) } else { func.call(args) };
@@ -176,9 +181,22 @@ pub(crate) fn bind_in_coalesce(expr: Expr, hidden: HiddenCalls) -> Result<Transf
     })
 }
 
-pub(crate) fn body_of(expr: &Expr) -> Option<&Expr> {
+/// `expr` as a function of its inputs. All its other parts [may be hidden](may_be_hidden).
+pub(crate) fn seal(expr: Expr) -> Expr {
+    let mut args = Vec::new();
+    match abstracted(expr.clone(), &is_input, HiddenCalls::Pure, &mut args) {
+        Some(body) => LetFunction { is_sealed: true, ..LetFunction::new(body) }.call(args),
+        None => expr,
+    }
+}
+
+fn function_of(expr: &Expr) -> Option<&LetFunction> {
     let Expr::ScalarFunction(call) = expr else { return None };
-    call.func.inner().downcast_ref::<LetFunction>().map(|function| &function.body)
+    call.func.inner().downcast_ref()
+}
+
+pub(crate) fn body_of(expr: &Expr) -> Option<&Expr> {
+    function_of(expr).map(|function| &function.body)
 }
 
 /// The expression without let bindings, which have no stored form.
@@ -209,16 +227,54 @@ fn external(error: Error) -> DataFusionError {
 }
 
 /// Evaluates `body`, whose columns are the arguments.
-#[derive(Debug, PartialEq, Eq, Hash)]
+#[derive(Debug)]
 struct LetFunction {
     /// DataFusion tells expressions apart by their names, so it depends on the body.
     name: String,
     body: Expr,
     signature: Signature,
+    /// The body stands for a large expression: see [`crate::sealing`].
+    is_sealed: bool,
+    field: ByArguments<FieldRef>,
+    compiled: ByArguments<CompiledExpr>,
+}
+
+/// What was computed for the first types that a function's arguments had.
+#[derive(Debug)]
+struct ByArguments<T>(OnceLock<(Schema, T)>);
+
+impl<T: Clone> ByArguments<T> {
+    fn get(&self, arguments: &Schema, compute: impl FnOnce() -> Result<T>) -> Result<T> {
+        if let Some((_, known)) = self.0.get().filter(|(known, _)| known == arguments) {
+            return Ok(known.clone());
+        }
+        let computed = compute()?;
+        self.0.get_or_init(|| (arguments.clone(), computed.clone()));
+        Ok(computed)
+    }
+}
+
+fn variables<'t>(types: impl Iterator<Item = &'t DataType>) -> Schema {
+    let field = |(at, of): (usize, &DataType)| Field::new(column_name(at), of.clone(), true);
+    Schema::new(Vec::from_iter(types.enumerate().map(field)))
+}
+
+impl PartialEq for LetFunction {
+    fn eq(&self, other: &Self) -> bool {
+        std::ptr::eq(self, other) || self.name == other.name && self.body == other.body
+    }
+}
+
+impl Eq for LetFunction {}
+
+impl Hash for LetFunction {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.name.hash(state);
+    }
 }
 
 impl LetFunction {
-    fn call(body: Expr, args: Vec<Expr>) -> Expr {
+    fn new(body: Expr) -> Self {
         let mut hasher = std::hash::DefaultHasher::new();
         body.hash(&mut hasher);
         let name = format!("let_{:016x}", hasher.finish());
@@ -229,8 +285,19 @@ impl LetFunction {
             }
             false
         });
-        let signature = Signature::variadic_any(volatility);
-        ScalarUDF::from(LetFunction { name, body, signature }).call(args)
+        let arguments = vec![TypeSignature::VariadicAny, TypeSignature::Nullary];
+        LetFunction {
+            name,
+            body,
+            signature: Signature::one_of(arguments, volatility),
+            is_sealed: false,
+            field: ByArguments(OnceLock::new()),
+            compiled: ByArguments(OnceLock::new()),
+        }
+    }
+
+    fn call(self, args: Vec<Expr>) -> Expr {
+        ScalarUDF::from(self).call(args)
     }
 }
 
@@ -249,19 +316,22 @@ impl ScalarUDFImpl for LetFunction {
 
     fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> Result<FieldRef> {
         crate::cancellation::point();
-        let schema = positional_schema(&Schema::new(args.arg_fields)).map_err(external)?;
-        Ok(Arc::new(Field::clone(&self.body.to_field(&schema)?.1).with_name(&self.name)))
+        let arguments = variables(args.arg_fields.iter().map(|field| field.data_type()));
+        self.field.get(&arguments, || {
+            let schema = positional_schema(&arguments).map_err(external)?;
+            Ok(Arc::new(Field::clone(&self.body.to_field(&schema)?.1).with_name(&self.name)))
+        })
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let columns = args.args.into_iter().map(|arg| into_column(arg, args.number_rows));
         let columns = columns.collect::<Result<Vec<_>, Error>>().map_err(external)?;
-        let named =
-            columns.into_iter().enumerate().map(|(at, values)| (column_name(at), values, true));
-        let batch = RecordBatch::try_from_iter_with_nullable(named)?;
-        let body = CompiledExpr::from_logical(&guarded(self.body.clone())?, batch.schema_ref());
-        body.and_then(|body| body.evaluate_strict(&batch))
-            .map(ColumnarValue::Array)
-            .map_err(external)
+        let arguments = variables(columns.iter().map(|column| column.data_type()));
+        let body = self.compiled.get(&arguments, || {
+            CompiledExpr::from_logical(&guarded(self.body.clone())?, &arguments).map_err(external)
+        })?;
+        let rows = RecordBatchOptions::new().with_row_count(Some(args.number_rows));
+        let batch = RecordBatch::try_new_with_options(Arc::new(arguments), columns, &rows)?;
+        body.evaluate_strict(&batch).map(ColumnarValue::Array).map_err(external)
     }
 }

@@ -49,6 +49,7 @@ pub mod rounding;
 pub mod rules;
 pub mod running;
 pub mod scalar_subquery;
+pub mod sealing;
 pub mod sequence_calls;
 pub mod statement_time;
 pub mod statistics;

@@ -9,16 +9,17 @@ SCHEMA = [
 
 
 class Construct(NamedTuple):
-    """`form` holds the next level at its `@`, and the innermost holds `core`. All even
+    """`form` holds the next level at its `hole`, and the innermost holds `core`. All even
     depths have the same result.
     """
 
     form: str
     core: str
     statement: str = "SELECT @ FROM t"
+    hole: str = "@"
 
     def nested(self, depth: int) -> str:
-        before, after = self.form.split("@")
+        before, after = self.form.split(self.hole)
         return self.statement.replace("@", before * depth + self.core + after * depth)
 
 

@@ -4,16 +4,17 @@ import pytest
 
 from harness import Server, connect, start_for_fixture, state, texts
 from limits.constructs import CONSTRUCTS, SCHEMA
+from limits.reference_constructs import reference_constructs
 
 pytestmark = pytest.mark.cluster_full
 
 # 2 ** 30 steps would never end.
 DEPTH = 30
-# Only its planning is slow: DataFusion takes cubic time for the names of its parts.
+# Only its planning is slow: its columns are just too shallow to be sealed.
 SLOW_TO_PLAN = "SELECT {} FROM t".format(
     ", ".join(
-        CONSTRUCTS["named argument"]._replace(statement=f"@ * {n}").nested(90)
-        for n in range(100)
+        CONSTRUCTS["arithmetic"]._replace(statement="@", core=f"i * {n}").nested(44)
+        for n in range(1000)
     )
 )
 
@@ -33,6 +34,39 @@ def client(shared_server):
 
 def test_nesting_keeps_the_result(client):
     for name, construct in CONSTRUCTS.items():
+        expected = texts(client, construct.nested(2))
+        assert texts(client, construct.nested(DEPTH)) == expected, name
+
+
+def test_sealed_expressions_keep_the_result(client):
+    for name, construct in CONSTRUCTS.items():
+        if "SELECT" not in construct.form:
+            expected = texts(client, construct.nested(2))
+            assert texts(client, construct.nested(50)) == expected, name
+
+
+def test_a_sealed_expression_in_each_clause(client):
+    deep = "CASE WHEN x <> 0 THEN 10 / x ELSE %(p)s END" + " + 0" * 100
+    client.execute("BEGIN; CREATE TABLE d AS SELECT generate_series(0, 2) x")
+    queries = {
+        f"SELECT {deep} FROM d ORDER BY 1": [(5,), (7,), (10,)],
+        f"SELECT x FROM d WHERE x < 2 AND {deep} < 8": [(0,)],
+        f"SELECT {deep} FROM d GROUP BY x HAVING {deep} > count(*) + 6": [(10,)],
+        f"SELECT (SELECT {deep} + i FROM t) FROM d WHERE x = 2": [(6,)],
+        f"UPDATE d SET x = {deep} WHERE x = 1 RETURNING x": [(10,)],
+        "SELECT 1" + " + 1" * 100: [(101,)],
+    }
+    for query, expected in queries.items():
+        assert client.execute(query, {"p": 7}).fetchall() == expected, query
+    assert state(client, "SELECT 1 / x" + " + 0" * 100 + " FROM d") == "22012"
+    client.execute("ROLLBACK")
+
+
+@pytest.mark.full
+def test_every_function_of_the_reference_nests(client):
+    constructs = reference_constructs(client)
+    assert len(constructs) > 500
+    for name, construct in constructs.items():
         expected = texts(client, construct.nested(2))
         assert texts(client, construct.nested(DEPTH)) == expected, name
 

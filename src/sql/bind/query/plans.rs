@@ -12,6 +12,7 @@ use datafusion::logical_expr::{
     SortExpr, Subquery, Union, Unnest, Window, ident, lit,
 };
 use eddyline_expr::errors::from_datafusion;
+use eddyline_expr::sealing::sealed;
 use eddyline_expr::sequence_calls::{self, WRITERS};
 use eddyline_expr::walk::WalkTree;
 use eddyline_types::Result;
@@ -57,6 +58,9 @@ pub(crate) fn project(plan: LogicalPlan, exprs: Vec<Expr>) -> Result<LogicalPlan
     if exprs.len() == plan.schema().fields().len() && exprs == columns(&plan) {
         return Ok(plan);
     }
+    // Without an alias, an expression gives the column its name.
+    let seal = |expr| if matches!(expr, Expr::Alias(_)) { sealed(expr) } else { Ok(expr) };
+    let exprs = exprs.into_iter().map(seal).collect::<Result<_, _>>().map_err(from_datafusion)?;
     Projection::try_new(exprs, Arc::new(plan)).map(LogicalPlan::Projection).map_err(from_datafusion)
 }
 
@@ -68,6 +72,7 @@ pub(crate) fn extend(plan: LogicalPlan, exprs: Vec<Expr>) -> Result<LogicalPlan>
 
 pub(crate) fn filter(plan: LogicalPlan, predicate: Option<Expr>) -> Result<LogicalPlan> {
     let Some(predicate) = predicate else { return Ok(plan) };
+    let predicate = sealed(predicate).map_err(from_datafusion)?;
     Filter::try_new(predicate, Arc::new(plan)).map(LogicalPlan::Filter).map_err(from_datafusion)
 }
 

@@ -1,0 +1,55 @@
+//! Keeps deep expressions shallow for DataFusion.
+//!
+//! It names, types and hashes each subexpression again at every level, which takes cubic time. So
+//! every few levels of a deep expression become the body of a [let binding](crate::let_binding),
+//! whose name and type are computed once. The optimizer cannot see into it.
+
+use crate::guard::ROUTINE_PREFIX;
+use crate::let_binding::{HiddenCalls, is_input, may_be_hidden, seal};
+use datafusion::common::Result;
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::logical_expr::{BinaryExpr, Expr, Operator};
+
+/// Deeper than any expression that a view or an index can store.
+const MAX_VISIBLE_LEVELS: usize = 48;
+const BODY_LEVELS: usize = 8;
+
+/// The expression with its deep parts sealed. The terms of a condition stay apart.
+pub fn sealed(expr: Expr) -> Result<Expr> {
+    match expr {
+        Expr::Alias(_) | Expr::BinaryExpr(BinaryExpr { op: Operator::And, .. }) => {
+            Ok(expr.map_children(|part| sealed(part).map(Transformed::yes))?.data)
+        }
+        _ if is_deeper_than(&expr, MAX_VISIBLE_LEVELS) => Ok(sealed_parts(expr)?.0),
+        _ => Ok(expr),
+    }
+}
+
+fn is_deeper_than(expr: &Expr, levels: usize) -> bool {
+    let Some(below) = levels.checked_sub(1) else { return true };
+    let search = expr.apply_children(|part| {
+        let is_found = is_deeper_than(part, below);
+        Ok(if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+    });
+    matches!(search, Ok(TreeNodeRecursion::Stop))
+}
+
+/// With its visible levels; `None` if it has a part that must stay visible.
+fn sealed_parts(expr: Expr) -> Result<(Expr, Option<usize>)> {
+    crate::cancellation::point();
+    if is_input(&expr) || matches!(expr, Expr::Literal(..) | Expr::Placeholder(_)) {
+        return Ok((expr, Some(0)));
+    }
+    let is_routine =
+        matches!(&expr, Expr::ScalarFunction(call) if call.name().starts_with(ROUTINE_PREFIX));
+    let mut levels = (!is_routine && may_be_hidden(&expr, HiddenCalls::Pure)).then_some(1);
+    let expr = expr.map_children(|part| {
+        let (part, below) = sealed_parts(part)?;
+        levels = levels.zip(below).map(|(levels, below)| levels.max(below + 1));
+        Ok(Transformed::yes(part))
+    })?;
+    Ok(match levels {
+        Some(BODY_LEVELS..) => (seal(expr.data), Some(1)),
+        _ => (expr.data, levels),
+    })
+}
