@@ -7,7 +7,7 @@ use crate::pin::{ClusterView, ReadFreshness, ReadPoint};
 use crate::query::{self, PlannerStates, QueryRows, QueryRun};
 use crate::vector_index_cache::VectorIndexCache;
 use crate::write::locks::RowLocks;
-use crate::write::rows::{DmlExecution, DmlRows};
+use crate::write::rows::DmlExecution;
 use crate::write::statement_rows::StatementRows;
 use arrow::array::RecordBatch;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation, TrackConsumersPool};
@@ -124,15 +124,6 @@ impl ServingEngine {
     /// Reads one key or key prefix.
     pub async fn read_point(&self, point: &ReadPoint, read: &PointRead<'_>) -> Result<RecordBatch> {
         lookup::read(point, read).await
-    }
-
-    /// Computes the rows that a DML statement writes.
-    pub async fn compute_dml(
-        &self,
-        point: &ReadPoint,
-        request: DmlExecution<'_>,
-    ) -> Result<DmlRows> {
-        crate::write::rows::compute(point, &request, self.new_rows(point, &request).await?).await
     }
 
     /// The rows of a statement's query, as their columns store them.

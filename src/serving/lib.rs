@@ -26,6 +26,7 @@ pub mod reader;
 mod result_queue;
 pub mod sequences;
 pub mod statistics;
+pub mod step_result;
 mod term_index;
 #[cfg(test)]
 mod testing;

@@ -28,7 +28,7 @@ use datafusion::physical_plan::execute_stream;
 use datafusion::scalar::ScalarValue;
 use eddyline_env::clock::StatementTime;
 use eddyline_env::spawn;
-use eddyline_expr::bound::{BoundQuery, RelationSource, StepSource};
+use eddyline_expr::bound::{BoundQuery, RelationSource};
 use eddyline_expr::cancellation::scope_async;
 use eddyline_expr::guard::guard_plan;
 use eddyline_expr::range_keys::with_range_keys;
@@ -232,6 +232,23 @@ fn fall_back_to_serial_sort(
     retries
 }
 
+/// After a query has run out of memory: lets its `count(DISTINCT)` spill, unless that was tried.
+fn fall_back_to_grouped_counts(
+    plan: &mut LogicalPlan,
+    sizes: &BatchSizes,
+    first: Option<&datafusion::common::Result<RecordBatch>>,
+) -> bool {
+    let Some(Err(error)) = first.filter(|_| !sizes.has_side_effects()) else { return false };
+    if !matches!(error.find_root(), DataFusionError::ResourcesExhausted(_)) {
+        return false;
+    }
+    let split = eddyline_expr::cost::split_all_distinct_counts(plan.clone());
+    let Ok(Transformed { data, transformed: true, .. }) = split else { return false };
+    *plan = data;
+    sizes.reset();
+    true
+}
+
 /// The tasks of a failed attempt release their memory only when they next yield.
 async fn wait_for_release(pool: &dyn MemoryPool, reserved_before: usize) {
     let deadline = eddyline_env::clock::now() + RELEASE_TIMEOUT;
@@ -263,7 +280,7 @@ pub async fn run(
     let start = if is_deep(&plan) { spawn::deep_query } else { spawn::query };
     let task = start(StatementTime::current().scope(async move {
         let check = cancel.as_check();
-        let plan = match scope_async(&check, optimized(plan, &state, statistics)).await {
+        let mut plan = match scope_async(&check, optimized(plan, &state, statistics)).await {
             Ok(Ok(plan)) => plan,
             Ok(Err(e)) => return drop(planned.send(Err(from_datafusion(e)))),
             Err(e) => return drop(planned.send(Err(e))),
@@ -275,11 +292,11 @@ pub async fn run(
             memory_pool: Arc::new(OwnedMemoryPool::new(pool.clone(), &owner)),
             ..RuntimeEnv::clone(state.runtime_env())
         });
-        let attempt = async |state: &SessionState| {
-            let planning = state.query_planner().create_physical_plan(&plan, state);
+        let attempt = async |plan: &LogicalPlan, state: &SessionState| {
+            let planning = state.query_planner().create_physical_plan(plan, state);
             let physical = scope_async(&check, planning).await.map_err(into_datafusion)??;
             let physical =
-                physical::finish(interruptible(physical, &cancel)?, &plan, &sizes, &owner)?;
+                physical::finish(interruptible(physical, &cancel)?, plan, &sizes, &owner)?;
             if let Some(profile) = &profile {
                 profile.keep(&physical);
             }
@@ -288,7 +305,7 @@ pub async fn run(
                 Arc::new(TaskContext::from(state).with_runtime(runtime.clone())),
             )
         };
-        let rows = match attempt(&state).await {
+        let rows = match attempt(&plan, &state).await {
             Ok(rows) => rows,
             Err(e) => return drop(planned.send(Err(from_datafusion(e)))),
         };
@@ -299,12 +316,19 @@ pub async fn run(
         let execution = async {
             let mut rows = rows;
             let mut next = rows.next().await;
-            while sizes.should_restart() || fall_back_to_serial_sort(&mut state, next.as_ref()) {
+            loop {
+                let is_resized = sizes.should_restart();
+                let lacks_memory = !is_resized
+                    && (fall_back_to_serial_sort(&mut state, next.as_ref())
+                        || fall_back_to_grouped_counts(&mut plan, &sizes, next.as_ref()));
+                if !is_resized && !lacks_memory {
+                    break;
+                }
                 drop(rows);
-                if state.config().batch_size() == SERIAL_BATCH_ROWS {
+                if lacks_memory || state.config().batch_size() == SERIAL_BATCH_ROWS {
                     wait_for_release(&*pool, reserved).await;
                 }
-                rows = attempt(&state).await.map_err(from_datafusion)?;
+                rows = attempt(&plan, &state).await.map_err(from_datafusion)?;
                 next = rows.next().await;
             }
             while let Some(batch) = next {
@@ -407,7 +431,7 @@ pub fn guarded(
 
 /// The batch with exactly this schema. Types may differ in what the optimizer is free to choose (a
 /// view type, a time zone's spelling).
-fn conform(batch: RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
+pub(crate) fn conform(batch: RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
     if batch.schema_ref() == schema {
         return Ok(batch);
     }
@@ -434,27 +458,6 @@ fn conform(batch: RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
         Ok(batch) => Ok(batch),
         Err(e) => Err(Error::internal(format!("query result does not fit its description: {e}"))),
     }
-}
-
-/// The query with the results of its statement's earlier steps in place of their scans.
-pub fn with_results(query: &BoundQuery, results: &[Vec<RecordBatch>]) -> Result<BoundQuery> {
-    let plan = query.plan.clone().map_all_up(|node| {
-        let LogicalPlan::TableScan(scan) = &node else { return Ok(Transformed::no(node)) };
-        let Some(StepSource { step, schema }) = scan.source.downcast_ref() else {
-            return Ok(Transformed::no(node));
-        };
-        let batches = results[*step]
-            .iter()
-            .map(|batch| conform(batch.clone(), schema))
-            .collect::<Result<_>>()
-            .map_err(into_datafusion)?;
-        let source = provider_as_source(Arc::new(datafusion::datasource::MemTable::try_new(
-            schema.clone(),
-            vec![batches],
-        )?));
-        Ok(Transformed::yes(LogicalPlan::TableScan(TableScan { source, ..scan.clone() })))
-    });
-    Ok(BoundQuery { plan: plan.map_err(from_datafusion)?.data, output: query.output.clone() })
 }
 
 /// Puts the values of `$1`, `$2`, ... into a plan.

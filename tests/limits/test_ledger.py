@@ -193,6 +193,7 @@ def test_a_top_n_reads_behind_its_head(tmp_path, key):
         "SELECT body, count(*) OVER () AS n FROM docs",
         "SELECT body, 100 * count(*) OVER (PARTITION BY owner) AS n FROM docs",
         "SELECT a.body, 20000 AS n FROM docs a JOIN docs b USING (id) WHERE a.body = b.body",
+        "SELECT body, n FROM docs, (SELECT count(DISTINCT body) n FROM docs) c",
     ],
 )
 def test_large_operators_of_a_query_spill(documents, query):
@@ -215,6 +216,21 @@ def test_a_spilled_window_equals_postgres(server, postgres, call):
     windowed = f"SELECT n, body, {call} AS w FROM ({rows}) r OFFSET 0"
     query = f"SELECT n, md5(body), w FROM ({windowed}) q WHERE n % 97 = 0 ORDER BY n"
     assert server.rows(query) == postgres.rows(query)
+
+
+@pytest.mark.full
+def test_a_merge_of_wide_rows(documents):
+    documents.run(
+        "MERGE INTO docs USING generate_series(1000, 20999) n ON id = n"
+        " WHEN NOT MATCHED THEN INSERT VALUES (n, 1, repeat(md5(n::text), 940))"
+        " WHEN MATCHED AND owner = 0 THEN DELETE"
+        " WHEN MATCHED THEN UPDATE SET owner = -1"
+    )
+    totals = (
+        "SELECT count(*) FILTER (WHERE owner = -1), sum(length(body)) / 30080 FROM docs"
+    )
+    assert documents.rows(totals) == [("18810", "20810")]
+    assert_within_limit(documents)
 
 
 @pytest.mark.full

@@ -67,6 +67,7 @@ fn is_unrepeatable(node: &LogicalPlan) -> bool {
             | LogicalPlan::Sort(_)
             | LogicalPlan::Window(_)
             | LogicalPlan::Aggregate(_)
+            | LogicalPlan::RecursiveQuery(_)
     ) || node.expressions().iter().any(Expr::is_volatile)
 }
 
@@ -149,34 +150,41 @@ impl CardinalityEstimator<'_> {
     /// Computes each large `count(DISTINCT)` by a grouping of its own, which can spill, and joins
     /// the results.
     pub fn split_distinct_counts(&self, plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
-        plan.map_all_up(|node| {
-            let LogicalPlan::Aggregate(aggregate) = &node else { return Ok(Transformed::no(node)) };
-            let Aggregate { input, group_expr, aggr_expr, .. } = aggregate;
-            let is_large = |value: &Expr| {
-                self.estimate(input).is_some_and(|rows| {
-                    rows.groups(group_expr.iter().chain([value]), input.schema())
-                        > MAX_DISTINCT_VALUES
-                })
-            };
-            let values =
-                Vec::from_iter(aggr_expr.iter().map(|call| counted(call).filter(is_large)));
-            let is_plain = |key: &Expr| !key.is_volatile() && !matches!(key, Expr::GroupingSet(_));
-            let is_joinable = aggregate
-                .schema
-                .fields()
-                .iter()
-                .take(group_expr.len())
-                .all(|key| !key.data_type().is_nested() && !key.data_type().is_floating());
-            if values.iter().all(Option::is_none)
-                || !group_expr.iter().all(is_plain)
-                || !is_joinable
-                || input.has(is_unrepeatable)
-            {
-                return Ok(Transformed::no(node));
-            }
-            split(aggregate, values).map(Transformed::yes)
+        split_counts(plan, &|Aggregate { input, group_expr, .. }, value| {
+            self.estimate(input).is_some_and(|rows| {
+                rows.groups(group_expr.iter().chain([value]), input.schema()) > MAX_DISTINCT_VALUES
+            })
         })
     }
+}
+
+/// The same for each one, once the query has run out of memory. Few values may be large.
+pub fn split_all_distinct_counts(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    split_counts(plan, &|_, _| true)
+}
+
+fn split_counts(
+    plan: LogicalPlan,
+    is_large: &dyn Fn(&Aggregate, &Expr) -> bool,
+) -> Result<Transformed<LogicalPlan>> {
+    plan.map_all_up(|node| {
+        let LogicalPlan::Aggregate(aggregate) = &node else { return Ok(Transformed::no(node)) };
+        let Aggregate { input, group_expr, aggr_expr, .. } = aggregate;
+        let large_value = |call| counted(call).filter(|value| is_large(aggregate, value));
+        let values = Vec::from_iter(aggr_expr.iter().map(large_value));
+        let is_plain = |key: &Expr| !key.is_volatile() && !matches!(key, Expr::GroupingSet(_));
+        let mut keys = aggregate.schema.fields().iter().take(group_expr.len());
+        let is_joinable =
+            keys.all(|key| !key.data_type().is_nested() && !key.data_type().is_floating());
+        if values.iter().all(Option::is_none)
+            || !group_expr.iter().all(is_plain)
+            || !is_joinable
+            || input.has(is_unrepeatable)
+        {
+            return Ok(Transformed::no(node));
+        }
+        split(aggregate, values).map(Transformed::yes)
+    })
 }
 
 /// `values` has, for each call that moves, what it counts.

@@ -9,6 +9,7 @@ mod estimate;
 mod join_order;
 mod statistics;
 
+pub use batch::split_all_distinct_counts;
 pub use estimate::{CardinalityEstimator, RowEstimate};
 pub use statistics::RelationStatistics;
 

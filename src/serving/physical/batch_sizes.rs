@@ -49,6 +49,7 @@ struct BatchSizeState {
     attempt: usize,
     wants_restart: bool,
     is_final: bool,
+    has_side_effects: bool,
 }
 
 /// One operator of one attempt.
@@ -81,6 +82,17 @@ impl BatchSizes {
         restarts
     }
 
+    /// The query starts again with another plan, whose operators have other positions.
+    pub fn reset(&self) {
+        let mut learnt = self.0.lock();
+        *learnt = BatchSizeState { attempt: learnt.attempt + 1, ..BatchSizeState::default() };
+    }
+
+    /// Whether an attempt has run operators that must not run again.
+    pub fn has_side_effects(&self) -> bool {
+        self.0.lock().has_side_effects
+    }
+
     /// Gives the operators of a new attempt their batch sizes, and watches their inputs.
     pub(super) fn apply(&self, plan: Plan) -> Result<Plan> {
         let mut position = 0;
@@ -93,6 +105,7 @@ impl BatchSizes {
             let (constant_bytes, has_side_effects) = inspect(node.as_ref())?;
             let mut learnt = self.0.lock();
             learnt.is_final |= has_side_effects;
+            learnt.has_side_effects |= has_side_effects;
             let Some(holds) = InputBuffering::of(node.as_ref()) else {
                 below.push(inherited);
                 return Ok(Transformed::no(node));

@@ -255,7 +255,7 @@ pub fn from_delete(rows: &RecordBatch) -> Result<DmlChanges> {
 }
 
 /// Nullable columns without names.
-pub(crate) fn positional(columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
+pub fn positional(columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
     let fields: Vec<Field> = columns
         .iter()
         .enumerate()

@@ -3,6 +3,7 @@
 
 use super::constraints::{self, ConstraintEnforcer};
 use super::pin::latest;
+use super::step_keys::StepKeys;
 use super::{locks, statement};
 use crate::session::Session;
 use arrow::array::{Array, BinaryArray, RecordBatch};
@@ -52,6 +53,8 @@ pub struct BulkWrite<'a> {
     table: Arc<Relation>,
     checks: WriteChecks,
     constraints: ConstraintEnforcer<'a>,
+    /// Set if it is a step of a statement that has others.
+    step: Option<StepKeys>,
     /// The updated rows that have new keys. They are written when all old keys are free.
     moved: RowSorter,
     /// The keys of ON CONFLICT DO UPDATE.
@@ -92,6 +95,7 @@ impl<'a> BulkWrite<'a> {
             table,
             checks,
             constraints,
+            step: None,
             moved: sorter(),
             arbiter_values: sorter(),
             returned: None,
@@ -100,14 +104,19 @@ impl<'a> BulkWrite<'a> {
         })
     }
 
+    /// Makes it a step, whose statement checks the constraints after its last one.
+    pub(super) fn into_step(self, constraints: ConstraintEnforcer<'a>, keys: StepKeys) -> Self {
+        BulkWrite { constraints, step: Some(keys), ..self }
+    }
+
     /// Writes all parts of a statement's query.
     pub async fn run(
-        mut self,
+        &mut self,
         session: &mut Session,
         request: &DmlExecution<'_>,
         clause: Option<&ConflictClause>,
         mut parts: StatementRows,
-    ) -> Result<BulkOutcome> {
+    ) -> Result<()> {
         let arbiters = statement::arbiters(&session.view.stored(), &self.table, clause)?;
         loop {
             if request.kind == DmlKind::Insert {
@@ -122,7 +131,7 @@ impl<'a> BulkWrite<'a> {
                     .await?;
             }
             if !parts.has_more() {
-                return self.finish(session).await;
+                return Ok(());
             }
             self.cancel.race(parts.advance(session.frontend.serving(), request)).await?;
         }
@@ -153,7 +162,7 @@ impl<'a> BulkWrite<'a> {
     }
 
     /// `is_whole`: the statement has no other part.
-    async fn add(
+    pub(super) async fn add(
         &mut self,
         session: &mut Session,
         done: DmlRows,
@@ -184,6 +193,9 @@ impl<'a> BulkWrite<'a> {
             self.constraints.observe(session, &self.table, &changes).await?;
         }
         let point = latest(session, &[])?;
+        if let Some(step) = &mut self.step {
+            step.add(&point, self.table.id, &changes).await?;
+        }
         if kind == DmlKind::Update
             && !removed_keys(&point.relation(self.table.id)?.1, &changes)?.is_empty()
         {
@@ -199,24 +211,33 @@ impl<'a> BulkWrite<'a> {
         } else {
             spill(session, &self.table, &changes).await
         }?;
-        self.constraints.end_part(session).await
+        match self.step {
+            Some(_) => self.constraints.charge_actions(),
+            None => self.constraints.end_part(session).await,
+        }
     }
 
     /// Makes the checks that need all parts.
-    pub async fn finish(mut self, session: &mut Session) -> Result<BulkOutcome> {
+    pub async fn finish(self, session: &mut Session) -> Result<BulkOutcome> {
+        let (outcome, constraints, _) = self.finish_step(session).await?;
+        constraints.finish(session).await.map(|()| outcome)
+    }
+
+    /// The same without constraints. Returns what [`BulkWrite::into_step`] was given.
+    pub(super) async fn finish_step(
+        mut self,
+        session: &mut Session,
+    ) -> Result<(BulkOutcome, ConstraintEnforcer<'a>, Option<StepKeys>)> {
         let is_repeated = |sorted: SortedRows| std::future::ready(sorted.repeated.is_some());
         if self.cancel.race(self.arbiter_values.sorted().await?.try_any(is_repeated)).await? {
             return Err(conflict::affected_twice());
         }
         self.write_moved(session).await?;
         lock(session, &self.table, self.table.has_primary_key(), self.cancel).await?;
-        self.constraints.finish(session).await?;
         let returned =
             futures::stream::iter(self.returned.map(|rows| rows.read_since(Epoch::ZERO))).flatten();
-        Ok(BulkOutcome {
-            affected: self.affected,
-            returned: returned.map_ok(|batch| batch.rows).boxed(),
-        })
+        let returned = returned.map_ok(|batch| batch.rows).boxed();
+        Ok((BulkOutcome { affected: self.affected, returned }, self.constraints, self.step))
     }
 
     async fn write_moved(&mut self, session: &mut Session) -> Result<()> {

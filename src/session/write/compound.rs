@@ -1,7 +1,12 @@
 //! MERGE and data-modifying WITH queries. Tables whose rows may be updated or deleted are locked
 //! whole, so no step is ever computed twice.
+//!
+//! Changes stay in memory until the last step. Once they are too many, [`BulkSteps`] takes over.
 
+use super::bulk::{self, BulkOutcome};
+use super::bulk_steps::{BulkSteps, NumberedStep};
 use super::pin::{pin, pin_newest, stale_warnings};
+use super::step_keys::check_disjoint;
 use super::{commit, constraints, locks, statement};
 use crate::budget::MemoryCharge;
 use crate::outcome::{CommandTag, StatementOutcome};
@@ -9,29 +14,62 @@ use crate::session::Session;
 use arrow::array::{ArrayRef, RecordBatch};
 use eddyline_expr::bound::BoundQuery;
 use eddyline_ledger::MemoryKind;
+use eddyline_protocol::Relation;
 use eddyline_protocol::control::DmlChanges;
-use eddyline_serving::query::with_results;
+use eddyline_serving::step_result::{StepResult, with_results};
 use eddyline_serving::write::conflict::{self, InsertRequest};
-use eddyline_serving::write::keys::table_keys;
-use eddyline_serving::write::rows::touched;
+use eddyline_serving::write::rows::{compute, touched};
 use eddyline_serving::{CancelToken, DmlExecution, DmlRows, QueryRun, ReadPoint};
 use eddyline_sql::statement::{CompoundStatement, CompoundStep, DmlKind, DmlStatement};
 use eddyline_types::chunk::slice_bytes;
 use eddyline_types::{Error, ObjectId, Result};
-use futures::StreamExt;
-use std::collections::{BTreeSet, HashMap};
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 struct StepRunner<'a> {
-    session: &'a Session,
+    statement: &'a CompoundStatement,
     point: &'a ReadPoint,
     parameters: &'a [ArrayRef],
     cancel: &'a CancelToken,
-    results: Vec<Vec<RecordBatch>>,
-    memory: Vec<MemoryCharge>,
+    results: Vec<StepResult>,
+    result_memory: Vec<MemoryCharge>,
+    /// The changes that are not written yet.
+    changes: Vec<(NumberedStep<'a>, DmlChanges)>,
+    change_memory: MemoryCharge,
+    bulk: Option<BulkSteps<'a>>,
 }
 
-impl StepRunner<'_> {
-    async fn rows(&mut self, query: &BoundQuery) -> Result<Vec<RecordBatch>> {
+impl<'a> StepRunner<'a> {
+    async fn run(&mut self, session: &mut Session) -> Result<StatementOutcome> {
+        let (statement, mut affected) = (self.statement, 0);
+        for (number, step) in statement.steps.iter().enumerate() {
+            let result = match step {
+                CompoundStep::Rows(query) => self.rows(session, query).await?,
+                CompoundStep::Modify(step) => {
+                    let done = self.modify(session, (number, step)).await?;
+                    if step.returns_last_number && done.affected > 1 {
+                        return Err(many_last_numbers());
+                    }
+                    affected += if number >= statement.counted_from { done.affected } else { 0 };
+                    self.keep(session, done.returned).await?
+                }
+            };
+            self.results.push(result);
+        }
+        let tag = if statement.command == "SELECT" {
+            CommandTag::Rows("SELECT")
+        } else {
+            CommandTag::Affected(statement.command, affected)
+        };
+        let Some(result) = &statement.result else { return Ok(StatementOutcome::done(tag)) };
+        // An error in the result must leave the tables unchanged.
+        let rows = self.rows(session, result).await?.rows();
+        Ok(StatementOutcome::rows(tag, result.output.clone(), rows))
+    }
+
+    async fn rows(&mut self, session: &Session, query: &BoundQuery) -> Result<StepResult> {
         let query = &with_results(query, &self.results)?;
         let run = QueryRun {
             query,
@@ -41,83 +79,115 @@ impl StepRunner<'_> {
             without_rule: "",
             profile: None,
         };
-        let (mut rows, mut batches) =
-            (self.session.frontend.serving().query(self.point, run).await?.rows, Vec::new());
-        while let Some(batch) = rows.next().await.transpose()? {
-            self.memory.push(self.session.account.hold(MemoryKind::Query, slice_bytes(&batch))?);
-            batches.push(batch);
-        }
-        Ok(batches)
+        let rows = self.cancel.race(session.frontend.serving().query(self.point, run)).await?.rows;
+        self.keep(session, rows).await
     }
 
-    async fn modify(&self, step: &DmlStatement) -> Result<DmlRows> {
-        let rows = self.changed_rows(step).await?;
-        if step.returns_last_number && rows.affected > 1 {
-            return Err(Error::unsupported(
-                "currval and lastval in RETURNING are supported only for one row",
-            )
-            .with_hint("Return the column that holds the number."));
+    async fn keep(
+        &mut self,
+        session: &Session,
+        mut rows: BoxStream<'static, Result<RecordBatch>>,
+    ) -> Result<StepResult> {
+        let store = session.frontend.serving().store();
+        let mut result = StepResult::default();
+        let mut held = session.account.charge(MemoryKind::Query);
+        while let Some(batch) = self.cancel.race(rows.try_next()).await? {
+            result.push(batch);
+            let bytes = result.memory_bytes();
+            if bytes > bulk::part_bytes(session) || held.resize(bytes).is_err() {
+                result.spill(store).await?;
+            }
         }
-        Ok(rows)
+        if result.has_spilled() {
+            result.spill(store).await?;
+        } else {
+            self.result_memory.push(held);
+        }
+        Ok(result)
     }
 
-    async fn changed_rows(&self, step: &DmlStatement) -> Result<DmlRows> {
-        let StepRunner { session, point, parameters, cancel, .. } = *self;
-        let (serving, rows) =
-            (session.frontend.serving(), &with_results(&step.rows, &self.results)?);
+    async fn modify(&mut self, session: &mut Session, at: NumberedStep<'a>) -> Result<BulkOutcome> {
+        let StepRunner { point, parameters, cancel, .. } = *self;
+        let (serving, numbers) = (session.frontend.serving().clone(), session.numbers.clone());
+        let rows = &with_results(&at.1.rows, &self.results)?;
         let request =
-            DmlExecution { rows, ..statement::request(step, &session.numbers, parameters, cancel) };
-        if !reads_existing(session, step) {
-            return serving.compute_dml(point, request).await;
+            DmlExecution { rows, ..statement::request(at.1, &numbers, parameters, cancel) };
+        let part_bytes = bulk::part_bytes(session);
+        let parts = cancel.race(serving.statement_rows(point, &request, Some(part_bytes))).await?;
+        let bytes = self.change_memory.bytes() + slice_bytes(&parts.rows);
+        let is_large = self.bulk.is_some() || parts.has_more() || bytes > part_bytes;
+        if is_large || self.change_memory.resize(bytes).is_err() {
+            let start = || BulkSteps::new(session, self.statement, point, cancel);
+            let bulk = self.bulk.get_or_insert_with(start);
+            for (earlier, changes) in std::mem::take(&mut self.changes) {
+                Box::pin(bulk.add_computed(session, earlier, changes)).await?;
+            }
+            self.change_memory.resize(0)?;
+            return Box::pin(bulk.add(session, at, &request, parts)).await;
         }
-        let (table, rows) =
-            (point.relation(step.relation)?.0, &serving.new_rows(point, &request).await?);
-        let arbiters = statement::arbiters(point.catalog(), &table, step.conflict.as_ref())?;
-        let (on_conflict, on_duplicate) = (
-            statement::on_conflict(step.conflict.as_ref(), &arbiters),
-            session.on_duplicate(&table),
-        );
-        let may_replace = session.may_replace(&table);
-        let insertion = InsertRequest {
-            table: table.id,
-            rows,
-            on_conflict,
-            on_duplicate,
-            may_replace,
-            parameters,
-            returning: request.returning,
-            cancel,
-        };
-        conflict::resolve(point, insertion).await
+        let DmlRows { changes, affected, returning } =
+            cancel.race(changed_rows(session, point, at.1, &request, parts.rows)).await?;
+        self.changes.extend((affected > 0).then_some((at, changes)));
+        Ok(BulkOutcome { affected, returned: futures::stream::iter(returning.map(Ok)).boxed() })
+    }
+
+    /// Writes what a large statement has left. Of any other, locks and returns the changes.
+    async fn finish(self, session: &mut Session) -> Result<Vec<(Arc<Relation>, DmlChanges)>> {
+        let StepRunner { point, cancel, changes, bulk, .. } = self;
+        if let Some(bulk) = bulk {
+            return Box::pin(bulk.finish(session)).await.map(|()| Vec::new());
+        }
+        let of_table = |((_, step), change): (NumberedStep<'_>, _)| (step.relation, change);
+        let mut changes = Vec::from_iter(changes.into_iter().map(of_table));
+        check_disjoint(point, &changes)?;
+        // A key that one step deletes and another inserts ends up inserted.
+        changes.sort_by_key(|(_, change)| change.changes.is_empty());
+        let (mut all, mut held) = (Vec::new(), locks::none(session));
+        for (table, change) in changes {
+            let (relation, desc) = point.relation(table)?;
+            let keys = touched(&relation, &desc, &change)?;
+            locks::rows(session, &mut held, table, keys.as_ref(), cancel).await?;
+            locks::removal(session, &mut held, table, &change, cancel).await?;
+            all.push((statement::current(&session.view.stored(), &relation)?, change));
+        }
+        session.transaction.keep(held);
+        Ok(all)
     }
 }
 
+fn many_last_numbers() -> Error {
+    Error::unsupported("currval and lastval in RETURNING are supported only for one row")
+        .with_hint("Return the column that holds the number.")
+}
+
+/// What a step changes, from all rows of its query.
+async fn changed_rows(
+    session: &Session,
+    point: &ReadPoint,
+    step: &DmlStatement,
+    request: &DmlExecution<'_>,
+    rows: RecordBatch,
+) -> Result<DmlRows> {
+    if !reads_existing(session, step) {
+        return compute(point, request, rows).await;
+    }
+    let table = point.relation(step.relation)?.0;
+    let arbiters = statement::arbiters(point.catalog(), &table, step.conflict.as_ref())?;
+    let insertion = InsertRequest {
+        on_conflict: statement::on_conflict(step.conflict.as_ref(), &arbiters),
+        parameters: request.parameters,
+        returning: request.returning,
+        ..statement::insertion(session, &table, &rows, request.cancel)
+    };
+    conflict::resolve(point, insertion).await
+}
+
 /// Whether a step is an INSERT whose result depends on the rows that are there.
-fn reads_existing(session: &Session, step: &DmlStatement) -> bool {
+pub(super) fn reads_existing(session: &Session, step: &DmlStatement) -> bool {
     let has_policy = || {
         session.view.stored().relations.get(&step.relation).is_some_and(|t| !session.overwrites(t))
     };
     step.kind == DmlKind::Insert && (step.conflict.is_some() || has_policy())
-}
-
-/// PostgreSQL applies one of two changes of a row, without saying which.
-fn check_disjoint(point: &ReadPoint, changes: &[(ObjectId, DmlChanges)]) -> Result<()> {
-    let mut changed_by: HashMap<(ObjectId, Vec<u8>), usize> = HashMap::new();
-    for (step, (table, change)) in changes.iter().enumerate() {
-        for chunk in &change.changes {
-            let keys = table_keys(point, *table, chunk.batch())?;
-            if keys
-                .iter()
-                .flatten()
-                .any(|key| *changed_by.entry((*table, key.to_vec())).or_insert(step) != step)
-            {
-                return Err(Error::unsupported(
-                    "changing a row twice in one statement is not supported",
-                ));
-            }
-        }
-    }
-    Ok(())
 }
 
 /// Outside a block the statement is a transaction of its own.
@@ -162,76 +232,20 @@ async fn collect(
             locks::selected_rows(session, clauses, &reads, parameters, &mut held, cancel).await?
         }
     };
-    let runner = StepRunner {
-        session,
+    session.transaction.keep(held);
+    let mut runner = StepRunner {
+        statement,
         point: &point,
         parameters,
         cancel,
         results: Vec::new(),
-        memory: Vec::new(),
+        result_memory: Vec::new(),
+        changes: Vec::new(),
+        change_memory: session.account.charge(MemoryKind::Query),
+        bulk: None,
     };
-    let (outcome, mut changes) = cancel.race(compute(runner, statement)).await?;
-    check_disjoint(&point, &changes)?;
-    // A key that one step deletes and another inserts ends up inserted.
-    changes.sort_by_key(|(_, change)| change.changes.is_empty());
-    let mut all = Vec::new();
-    for (table, change) in changes {
-        let (relation, desc) = point.relation(table)?;
-        locks::rows(
-            session,
-            &mut held,
-            table,
-            touched(&relation, &desc, &change)?.as_ref(),
-            cancel,
-        )
-        .await?;
-        locks::removal(session, &mut held, table, &change, cancel).await?;
-        all.push((statement::current(&session.view.stored(), &relation)?, change));
-    }
-    let warnings = stale_warnings(&point, &reads);
+    let outcome = runner.run(session).await?.with_notices(stale_warnings(&point, &reads));
+    let changes = runner.finish(session).await?;
     drop(point);
-    session.transaction.keep(held);
-    constraints::collect_checked(session, all, cancel)
-        .await
-        .map(|()| outcome.with_notices(warnings))
-}
-
-async fn compute(
-    mut runner: StepRunner<'_>,
-    statement: &CompoundStatement,
-) -> Result<(StatementOutcome, Vec<(ObjectId, DmlChanges)>)> {
-    let (mut changes, mut affected) = (Vec::new(), 0);
-    for (number, step) in statement.steps.iter().enumerate() {
-        let result = match step {
-            CompoundStep::Rows(query) => runner.rows(query).await?,
-            CompoundStep::Modify(step) => {
-                let done = runner.modify(step).await?;
-                let chunks = done.changes.inserts.iter().chain(&done.changes.changes);
-                runner.memory.push(runner.session.account.hold(
-                    MemoryKind::Query,
-                    chunks.map(|chunk| slice_bytes(chunk.batch())).sum(),
-                )?);
-                affected += if number >= statement.counted_from { done.affected } else { 0 };
-                changes.extend((done.affected > 0).then_some((step.relation, done.changes)));
-                done.returning.into_iter().collect()
-            }
-        };
-        runner.results.push(result);
-    }
-    let tag = if statement.command == "SELECT" {
-        CommandTag::Rows("SELECT")
-    } else {
-        CommandTag::Affected(statement.command, affected)
-    };
-    let Some(result) = &statement.result else { return Ok((StatementOutcome::done(tag), changes)) };
-    // An error in the result must leave the tables unchanged.
-    let batches = runner.rows(result).await?;
-    Ok((
-        StatementOutcome::rows(
-            tag,
-            result.output.clone(),
-            futures::stream::iter(batches.into_iter().map(Ok)).boxed(),
-        ),
-        changes,
-    ))
+    constraints::collect_checked(session, changes, cancel).await.map(|()| outcome)
 }

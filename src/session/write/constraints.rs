@@ -271,14 +271,21 @@ impl<'a> ConstraintEnforcer<'a> {
     /// After a part is collected: runs the actions of deletes if they are many. Those of updates
     /// wait for the statement's end.
     pub async fn end_part(&mut self, session: &mut Session) -> Result<()> {
-        let bytes = |actions: &VecDeque<ForeignKeyAction>| {
-            actions.iter().map(ForeignKeyAction::memory_bytes).sum::<usize>()
-        };
         let are_deletes = self.actions.iter().all(|action| action.successors.is_none());
-        if are_deletes && bytes(&self.actions) > bulk::part_bytes(session) {
+        if are_deletes && self.action_bytes() > bulk::part_bytes(session) {
             Box::pin(self.run_actions(session)).await?;
         }
-        self.held.iter_mut().try_for_each(|held| held.resize(bytes(&self.actions)))
+        self.charge_actions()
+    }
+
+    /// Like `end_part`, if later steps may still change the rows that actions would.
+    pub fn charge_actions(&mut self) -> Result<()> {
+        let bytes = self.action_bytes();
+        self.held.iter_mut().try_for_each(|held| held.resize(bytes))
+    }
+
+    fn action_bytes(&self) -> usize {
+        self.actions.iter().map(ForeignKeyAction::memory_bytes).sum()
     }
 
     fn push_action(&mut self, action: ForeignKeyAction) -> Result<()> {

@@ -2,7 +2,8 @@
 //! brings it.
 //!
 //! Reading order: [`statement`] (INSERT, UPDATE, DELETE: compute, lock, check, hand over),
-//! [`compound`] (MERGE and data-modifying WITH), [`bulk`] (statements that are larger than memory),
+//! [`compound`] (MERGE and data-modifying WITH), [`bulk`] and `bulk_steps` (statements that
+//! are larger than memory),
 //! [`locks`], [`constraints`] with `checks` and `actions`, [`isolation`] (snapshots, and what they
 //! forbid), [`commit`] (the end of a transaction), [`request`] (its way to the tables and meta),
 //! [`retry`], `abandoned`. The rows themselves are computed and compared by
@@ -11,6 +12,7 @@
 mod abandoned;
 mod actions;
 pub mod bulk;
+mod bulk_steps;
 pub mod catalog_changes;
 pub(crate) mod checks;
 pub mod commit;
@@ -23,3 +25,4 @@ pub mod pin;
 pub mod request;
 pub(crate) mod retry;
 pub mod statement;
+mod step_keys;

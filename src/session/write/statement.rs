@@ -267,10 +267,11 @@ async fn run_in_parts(
     session.transaction.keep(held);
     let write = async {
         let is_plain_insert = dml.kind == DmlKind::Insert && dml.conflict.is_none();
-        let write =
+        let mut write =
             BulkWrite::begin(session, table, is_plain_insert, WriteChecks::All, request.cancel)
                 .await?;
-        write.run(session, request, dml.conflict.as_ref(), parts).await
+        write.run(session, request, dml.conflict.as_ref(), parts).await?;
+        write.finish(session).await
     };
     let written = write.await;
     let (BulkOutcome { affected, returned }, epoch) =
