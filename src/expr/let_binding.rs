@@ -81,6 +81,28 @@ pub fn bind(expr: Expr, operands: &[&Expr]) -> Expr {
     }
 }
 
+/// Whether copies of an operand could be many, or could differ.
+pub fn must_not_be_copied(operand: &Expr) -> bool {
+    is_large(operand) || operand.is_volatile()
+}
+
+/// [`bind`], if `expr` has copies of an operand that [must have none](must_not_be_copied).
+pub fn without_copies(expr: Expr, operands: &[&Expr]) -> Expr {
+    let mut uses_left = operands.iter().filter(|operand| must_not_be_copied(operand)).count();
+    let search = expr.apply(|part| {
+        Ok(match operands.contains(&part) {
+            false => TreeNodeRecursion::Continue,
+            true if !must_not_be_copied(part) => TreeNodeRecursion::Jump,
+            true if uses_left == 0 => TreeNodeRecursion::Stop,
+            true => {
+                uses_left -= 1;
+                TreeNodeRecursion::Jump
+            }
+        })
+    });
+    if matches!(search, Ok(TreeNodeRecursion::Stop)) { bind(expr, operands) } else { expr }
+}
+
 fn variable(position: usize) -> Expr {
     Expr::Column(Column::new_unqualified(column_name(position)))
 }

@@ -80,6 +80,11 @@ CONSTRUCTS = {
     "array": Construct("(ARRAY[@])[1]", "i"),
     "row": Construct("(ROW(@, 2)).f1", "i"),
     "row comparison": Construct("((@, 1) <= (b, 2))", "b"),
+    "row in list": Construct("((@, 1) IN ((b, 2), (b, 1)))", "b"),
+    "overlaps": Construct(
+        "((CASE WHEN @ THEN ts END, interval '1 day') OVERLAPS (ts, ts))", "b"
+    ),
+    "numeric nullif": Construct("nullif(@, 2.5)", "i::numeric"),
     "json operator": Construct("@ -> 'k'", "j"),
     "json constructor": Construct("(jsonb_build_object('k', @) -> 'k')", "j"),
     "scalar subquery": Construct("(SELECT @)", "i"),

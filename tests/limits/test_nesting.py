@@ -115,6 +115,23 @@ def test_a_large_operand_has_the_value_of_a_small_one(client, type, low, high):
     client.execute("ROLLBACK")
 
 
+@pytest.mark.parametrize(
+    "form",
+    [
+        "nullif(@::numeric, 0) = 1",
+        "(@, 1) IN ((2, 1), (1, 1))",
+        "map_access(map_insert(MAP {0::bigint: 0}, @, 7), 1) = 7",
+        "map_access(MAP {1: @}, 1) = 1",
+    ],
+)
+def test_a_volatile_argument_is_evaluated_once(client, form):
+    client.execute("CREATE SEQUENCE once")
+    call = form.replace("@", "nextval('once')")
+    assert client.execute(f"SELECT {call} FROM t").fetchone() == (True,)
+    assert client.execute("SELECT nextval('once')").fetchone() == (2,)
+    client.execute("DROP SEQUENCE once")
+
+
 def test_a_view_with_nested_coalesce(client):
     nested = "x"
     for _ in range(DEPTH):

@@ -11,6 +11,7 @@ use datafusion::logical_expr::{Expr, ReturnFieldArgs, ScalarUDF, cast};
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::functions::resolve::unknown;
 use eddyline_expr::functions::types::ArgType;
+use eddyline_expr::let_binding::{must_not_be_copied, without_copies};
 use eddyline_expr::{functions, registry};
 use eddyline_types::nested::map_leaf_types;
 use eddyline_types::sql_types::{NUMERIC, is_json, legacy_storage};
@@ -409,7 +410,7 @@ impl QueryBinder<'_> {
     }
 
     /// Calls a built-in scalar or set-returning function, or an operator.
-    pub fn call(&mut self, name: &str, mut args: Vec<TypedExpr>) -> Result<TypedExpr> {
+    pub fn call(&mut self, name: &str, args: Vec<TypedExpr>) -> Result<TypedExpr> {
         let declared = args.iter().find_map(TypedExpr::declared).map(TypeDetail::Declared);
         let detail = declared
             .or_else(|| args.iter().find_map(TypedExpr::member_detail))
@@ -423,9 +424,26 @@ impl QueryBinder<'_> {
         } else {
             detail.filter(|_| !is_char).map(TypeDetail::unmodified)
         };
-        let value =
-            self.builtin(name, &mut args)?.map_or_else(|| self.registered(name, args), Ok)?;
+        let expand = |binder: &mut Self, mut args: Vec<TypedExpr>| {
+            binder.builtin(name, &mut args)?.map_or_else(|| binder.registered(name, args), Ok)
+        };
+        let is_lazy = name == "coalesce";
+        let value = if is_lazy { expand(self, args) } else { self.evaluating_once(args, expand) }?;
         Ok(value.with_detail(detail))
+    }
+
+    /// The result of `expand`, which needs all the operands and may use one several times.
+    pub(super) fn evaluating_once(
+        &mut self,
+        operands: Vec<TypedExpr>,
+        expand: impl FnOnce(&mut Self, Vec<TypedExpr>) -> Result<TypedExpr>,
+    ) -> Result<TypedExpr> {
+        if !operands.iter().any(|operand| must_not_be_copied(&operand.expr)) {
+            return expand(self, operands);
+        }
+        let value = expand(self, operands.clone())?;
+        let operands = Vec::from_iter(operands.iter().map(|operand| &operand.expr));
+        Ok(TypedExpr { expr: without_copies(value.expr, &operands), ..value })
     }
 
     /// [`QueryBinder::call`] without the special forms.

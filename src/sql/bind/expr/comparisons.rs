@@ -6,7 +6,7 @@ use arrow::datatypes::DataType;
 use datafusion::logical_expr::{Expr, Operator, binary_expr, lit};
 use eddyline_expr::casts;
 use eddyline_expr::errors::from_datafusion;
-use eddyline_expr::let_binding::{self, is_large};
+use eddyline_expr::let_binding::{self, is_large, must_not_be_copied};
 use eddyline_expr::operators::no_operator;
 use eddyline_expr::ordering::without_canonical;
 use eddyline_expr::pg_types::NUMERIC;
@@ -161,16 +161,14 @@ impl QueryBinder<'_> {
     /// A row is null if all its fields are, and not null if none is.
     pub(super) fn null_test(&mut self, operand: &Sql, test: fn(Expr) -> Expr) -> Result<TypedExpr> {
         let value = self.expr(operand)?;
-        let values = if is_composite(&value.ty) {
-            self.fields(value)?
-        } else {
-            vec![(String::new(), value)]
-        };
-        let terms = values
-            .into_iter()
-            .map(|(_, value)| Ok(test(self.typed(value)?.expr)))
-            .collect::<Result<_>>()?;
-        Ok(TypedExpr::boolean(combined(Operator::And, terms)))
+        if !is_composite(&value.ty) {
+            return Ok(TypedExpr::boolean(test(self.typed(value)?.expr)));
+        }
+        self.evaluating_once(vec![value], |binder, mut row| {
+            let fields = binder.fields(row.remove(0))?.into_iter();
+            let terms = fields.map(|(_, value)| Ok(test(binder.typed(value)?.expr)));
+            Ok(TypedExpr::boolean(combined(Operator::And, terms.collect::<Result<_>>()?)))
+        })
     }
 
     pub(super) fn in_list(
@@ -180,13 +178,23 @@ impl QueryBinder<'_> {
         negated: bool,
     ) -> Result<TypedExpr> {
         let mut values = self.exprs([value].into_iter().chain(list))?;
-        if let TypeDetail::Row(_) = values[0].flavor {
+        if let TypeDetail::Row(fields) = values[0].flavor.clone() {
             let row = values.remove(0);
-            let terms = values
-                .into_iter()
-                .map(|other| self.compare(Operator::Eq, row.clone(), other))
-                .collect::<Result<_>>()?;
-            return Ok(TypedExpr::boolean(combined(Operator::Or, terms)).negated_if(negated));
+            let mut operands = fields.to_vec();
+            if values.len() > 1 && operands.iter().any(|field| must_not_be_copied(&field.expr)) {
+                for other in &values {
+                    match &other.flavor {
+                        TypeDetail::Row(fields) => operands.extend_from_slice(fields),
+                        _ => operands.push(other.clone()),
+                    }
+                }
+            }
+            let test = self.evaluating_once(operands, |binder, _| {
+                let equal = |other| binder.compare(Operator::Eq, row.clone(), other);
+                let terms = values.into_iter().map(equal).collect::<Result<_>>()?;
+                Ok(TypedExpr::boolean(combined(Operator::Or, terms)))
+            })?;
+            return Ok(test.negated_if(negated));
         }
         // The items of a list take a common type with the value, and that of `real` and a decimal
         // is `real`.

@@ -235,12 +235,17 @@ impl QueryBinder<'_> {
                     "wrong number of parameters on a side of OVERLAPS expression",
                 ));
             };
-            let end = if matches!(end.ty, DataType::Interval(_)) {
-                self.operator("+", start.clone(), end)?
-            } else {
-                end
-            };
             ends.extend([start, end]);
+        }
+        self.evaluating_once(ends, Self::periods_overlap)
+    }
+
+    /// Each period is a start, and an end or a length.
+    fn periods_overlap(&mut self, mut ends: Vec<TypedExpr>) -> Result<TypedExpr> {
+        for at in [1, 3] {
+            if matches!(ends[at].ty, DataType::Interval(_)) {
+                ends[at] = self.operator("+", ends[at - 1].clone(), ends[at].clone())?;
+            }
         }
         let ends = self.unify("OVERLAPS", ends)?;
         // A period with one NULL end starts at the other one, and certainly overlaps if that lies
