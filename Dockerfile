@@ -1,5 +1,5 @@
 # docker build -t eddyline . && docker run -e EDDYLINE_ROOT_PASSWORD=... -p 4566:4566 -p 4567:4567 eddyline standalone --pg-listen 0.0.0.0:4566 --http-listen 0.0.0.0:4567
-FROM rust:1-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN cargo build --locked --profile dist --bin eddyline && strip target/dist/eddyline

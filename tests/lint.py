@@ -38,7 +38,7 @@ def typescript() -> Command:
 
 def lint_environment() -> Path:
     # Only Feast's annotations are read.
-    return python_environment("lint", without_dependencies=["feast==0.68.0"])
+    return python_environment("lint", without_dependencies=["feast==0.69.0"])
 
 
 def linters() -> dict[str, Command]:

@@ -543,7 +543,7 @@ impl Flags {
                     file.display()
                 )));
             }
-            figment = figment.merge(Toml::file_exact(file));
+            figment = figment.merge(Toml::file(file).search(false).required(true));
         }
         Ok(figment
             .merge(environment::EnvironmentProvider)

@@ -88,13 +88,17 @@ impl Recorder for JobRecorder {
     }
 
     fn register_counter(&self, key: &Key, metadata: &Metadata<'_>) -> Counter {
-        self.register(key, SeriesKind::Counter)
-            .map_or_else(|| self.exporter.register_counter(key, metadata), Counter::from_arc)
+        self.register(key, SeriesKind::Counter).map_or_else(
+            || self.exporter.register_counter(key, metadata),
+            |cell| Counter::from_arc(cell),
+        )
     }
 
     fn register_gauge(&self, key: &Key, metadata: &Metadata<'_>) -> Gauge {
-        self.register(key, SeriesKind::Gauge)
-            .map_or_else(|| self.exporter.register_gauge(key, metadata), Gauge::from_arc)
+        self.register(key, SeriesKind::Gauge).map_or_else(
+            || self.exporter.register_gauge(key, metadata),
+            |cell| Gauge::from_arc(cell),
+        )
     }
 
     fn register_histogram(&self, key: &Key, metadata: &Metadata<'_>) -> Histogram {

@@ -63,8 +63,16 @@ impl AggregateUDFImpl for OrderedSetUdaf {
         true
     }
 
+    /// It sorts by itself, but an insensitive function would not be told the direction.
     fn order_sensitivity(&self) -> AggregateOrderSensitivity {
-        AggregateOrderSensitivity::Insensitive
+        AggregateOrderSensitivity::Beneficial
+    }
+
+    fn with_beneficial_ordering(
+        self: Arc<Self>,
+        _: bool,
+    ) -> Result<Option<Arc<dyn AggregateUDFImpl>>> {
+        Ok(Some(self))
     }
 
     fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
@@ -204,13 +212,13 @@ pub fn relaxed() -> Vec<Arc<AggregateUDF>> {
     vec![
         // It sorts what it has collected.
         relax(string_agg_udaf(), OrderSensitivity::Soft),
-        relax(percentile_cont_udaf(), OrderSensitivity::None),
+        relax(percentile_cont_udaf(), OrderSensitivity::Direction),
     ]
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum OrderSensitivity {
-    None,
+    Direction,
     Soft,
 }
 
@@ -258,7 +266,7 @@ impl AggregateUDFImpl for RelaxedOrderAggregate {
 
     fn order_sensitivity(&self) -> AggregateOrderSensitivity {
         match self.sensitivity {
-            OrderSensitivity::None => AggregateOrderSensitivity::Insensitive,
+            OrderSensitivity::Direction => AggregateOrderSensitivity::Beneficial,
             OrderSensitivity::Soft => AggregateOrderSensitivity::SoftRequirement,
         }
     }

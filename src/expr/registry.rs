@@ -75,7 +75,7 @@ pub fn session_config() -> SessionConfig {
     options.sql_parser.map_string_types_to_utf8view = false;
     options.sql_parser.collect_spans = true;
     options.optimizer.enable_physical_uncorrelated_scalar_subquery = false;
-    options.execution.time_zone = Some("UTC".into());
+    options.execution.time_zone = Some("UTC".parse().expect("UTC is a time zone"));
     SessionConfig::from(options)
 }
 

@@ -9,7 +9,7 @@ mod null_safe_joins;
 mod security_barrier;
 
 use crate::let_binding::{HiddenCalls, bind_in_coalesce, is_coalesce};
-use crate::walk::WalkTree;
+use crate::walk::{WalkPlan, WalkTree};
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, FunctionalDependencies, NullEquality, Result};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
@@ -23,13 +23,12 @@ use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use std::sync::Arc;
 
 /// Rules without which some plans cannot run.
-pub const REQUIRED: [&str; 6] = [
+pub const REQUIRED: [&str; 5] = [
     "replace_distinct_aggregate",
     "eliminate_limit",
     "join_selection",
     "EnsureRequirements",
     "EnsureCooperative",
-    "SanityCheckPlan",
 ];
 
 /// Logical rules that make plans faster.
@@ -254,7 +253,7 @@ fn with_expressions(
     rewrite: fn(Expr) -> Result<Transformed<Expr>>,
 ) -> Result<Transformed<LogicalPlan>> {
     let names = NamePreserver::new(&plan);
-    plan.map_expressions(|expr| {
+    plan.map_own(|expr| {
         if !expr.has(is_meant) || matches!(expr, Expr::GroupingSet(_)) {
             return Ok(Transformed::no(expr));
         }

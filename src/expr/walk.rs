@@ -3,7 +3,7 @@
 
 use crate::cancellation;
 use datafusion::common::Result;
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeContainer, TreeNodeRecursion};
 use datafusion::logical_expr::{Expr, LogicalPlan};
 
 type RewriteResult<T> = Result<Transformed<T>>;
@@ -50,7 +50,8 @@ pub trait WalkPlan: Sized {
     /// Replaces plans, children and plans of subqueries first: `transform_up_with_subqueries`.
     fn map_all_up(self, f: impl FnMut(Self) -> RewriteResult<Self>) -> RewriteResult<Self>;
 
-    /// Replaces the expressions of this node: `map_expressions`.
+    /// Replaces the expressions of this node and keeps its schema, which `map_expressions` would
+    /// derive again for a projection.
     fn map_own(self, f: impl FnMut(Expr) -> RewriteResult<Expr>) -> RewriteResult<Self>;
 }
 
@@ -68,6 +69,10 @@ impl WalkPlan for LogicalPlan {
             cancellation::point();
             f(node)
         };
-        self.map_expressions(f)
+        let LogicalPlan::Projection(mut projection) = self else { return self.map_expressions(f) };
+        Ok(std::mem::take(&mut projection.expr).map_elements(f)?.update_data(|expr| {
+            projection.expr = expr;
+            LogicalPlan::Projection(projection)
+        }))
     }
 }

@@ -16,7 +16,7 @@ fn field(own: &FieldRef) -> FieldRef {
     Arc::new(match own.data_type() {
         of if is_json(of) => sent
             .with_data_type(DataType::Utf8)
-            .with_metadata([(EXTENSION.to_owned(), "arrow.json".to_owned())].into()),
+            .with_metadata([(EXTENSION.to_owned(), "arrow.json".to_owned())]),
         &NUMERIC => sent.with_data_type(LEGACY_NUMERIC),
         of if is_exported_as_text(of) => sent.with_data_type(DataType::Utf8),
         DataType::List(element) => sent.with_data_type(DataType::List(field(element))),

@@ -107,7 +107,7 @@ fn written(files: &ClientTls) -> ModificationTimes {
 fn identity(files: &ClientTls) -> Result<TlsIdentity> {
     let chain = pem::certificates(&files.certificate)?;
     let end_point = chain.first().and_then(|certificate| end_point(certificate));
-    let provider = rustls::crypto::ring::default_provider();
+    let provider = eddyline_env::crypto::provider();
     let certified = CertifiedKey::from_der(chain, pem::private_key(&files.key)?, &provider);
     let certified = Arc::new(certified.map_err(|e| pem::unusable(&files.certificate, &e))?);
     let mut config = config(files, Arc::new(SingleCertAndKey::from(certified.clone())))?;
@@ -116,7 +116,7 @@ fn identity(files: &ClientTls) -> Result<TlsIdentity> {
 }
 
 fn config(files: &ClientTls, certificate: Arc<dyn ResolvesServerCert>) -> Result<ServerConfig> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(eddyline_env::crypto::provider());
     let failed = |e: rustls::Error| pem::unusable(&files.certificate, &e);
     let builder = ServerConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()

@@ -84,7 +84,7 @@ fn no_client(error: impl std::fmt::Display) -> Error {
 fn system_tls() -> Result<ClientConfig> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(eddyline_env::crypto::provider());
     let builder =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     Ok(builder.map_err(no_client)?.with_root_certificates(roots).with_no_client_auth())

@@ -111,7 +111,7 @@ pub(crate) fn install_transport() {
 /// Makes sure that HTTPS clients find a TLS provider.
 pub fn install_tls() {
     // An error means that a provider is already installed.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = eddyline_env::crypto::provider().install_default();
 }
 
 /// Refuses an `s3://` URL whose region or bucket would change the host that requests go to.

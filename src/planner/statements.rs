@@ -126,7 +126,7 @@ fn bind_sql(binder: &Binder<'_>, statement: &Statement) -> Result<BoundStatement
         | Statement::Update(_)
         | Statement::Delete(_)
         | Statement::Merge(_) => dml::bind_modifying(binder, statement),
-        Statement::CreateSchema { schema_name, if_not_exists, .. } => {
+        Statement::CreateSchema { schema_name, if_not_exists, or_replace: false, .. } => {
             schemas::bind_create(binder, schema_name, *if_not_exists)
         }
         Statement::Drop { object_type: ObjectType::Schema, names, if_exists, cascade, .. } => {

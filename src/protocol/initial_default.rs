@@ -5,7 +5,7 @@
 
 use crate::{ColumnDef, chunk_bytes};
 use arrow::array::{ArrayRef, RecordBatch, UInt32Array, new_null_array};
-use arrow::datatypes::{Field, Schema, SchemaRef};
+use arrow::datatypes::{Field, Metadata, Schema, SchemaRef};
 use eddyline_types::{Chunk, Error, Result};
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -55,7 +55,7 @@ fn decode(text: &str) -> Result<ArrayRef> {
 /// The schema under which a table's columns are stored.
 pub fn stored_schema(columns: &[ColumnDef]) -> SchemaRef {
     let field = |column: &ColumnDef| {
-        let metadata = column
+        let metadata: Metadata = column
             .initial_default
             .iter()
             .map(|value| (METADATA_KEY.to_owned(), value.clone()))

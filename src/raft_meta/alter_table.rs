@@ -133,7 +133,7 @@ fn follow_columns(catalog: &mut Catalog, known: &Relation, altered: &Relation, f
         .iter()
         .zip(&altered.columns)
         .filter(|(old, new)| old.name != new.name)
-        .map(|(old, new)| (old.name.clone(), Some(new.name.clone()).filter(|_| !new.hidden)))
+        .map(|(old, new)| (old.name.clone(), (!new.hidden).then(|| new.name.clone())))
         .collect();
     let is_stale = |part: &str| {
         known.has_commented(part)

@@ -24,7 +24,7 @@ impl ClusterTls {
     pub fn load(certificate: &Path, key: &Path, authority: &Path) -> Result<Self> {
         let (own, private) = (pem::certificates(certificate)?, pem::private_key(key)?);
         let roots = Arc::new(pem::authorities(authority)?);
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(eddyline_env::crypto::provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
             .build()
             .map_err(|e| pem::unusable(authority, &e))?;

@@ -246,8 +246,7 @@ impl<'a> BindEnvironment<'a> {
             }
             BoundStatement::Subscribe(feed) => (
                 Vec::new(),
-                Some(feed.output.clone())
-                    .filter(|_| !matches!(feed.to, FeedDestination::Cursor(_))),
+                (!matches!(feed.to, FeedDestination::Cursor(_))).then(|| feed.output.clone()),
             ),
             BoundStatement::Dml(dml) => {
                 (dml.parameters.clone(), dml.returning.as_ref().map(|r| r.output.clone()))

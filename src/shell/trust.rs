@@ -13,8 +13,8 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::Socket;
 use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect, TlsStream};
+use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
-use tokio_rustls::rustls::{self, ClientConfig};
 use tokio_rustls::{TlsConnector, client};
 
 /// Computes the channel binding data from the server's certificate.
@@ -31,7 +31,7 @@ impl Trust {
     /// Trusts the CA certificates in a PEM file.
     pub fn of(file: &Path) -> Result<Self> {
         let builder =
-            ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+            ClientConfig::builder_with_provider(Arc::new(eddyline_env::crypto::provider()));
         let builder =
             builder.with_safe_default_protocol_versions().map_err(|e| pem::unusable(file, &e))?;
         let config = builder.with_root_certificates(pem::authorities(file)?).with_no_client_auth();

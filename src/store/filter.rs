@@ -80,12 +80,12 @@ impl BloomFilter {
         if !bytes.len().is_multiple_of(32) {
             return None;
         }
-        let block = |bytes: &[u8]| {
+        let block = |bytes: &[u8; 32]| {
             std::array::from_fn(|i| {
                 u32::from_le_bytes(bytes[i * 4..i * 4 + 4].try_into().expect("four bytes"))
             })
         };
-        Some(BloomFilter { blocks: bytes.chunks_exact(32).map(block).collect() })
+        Some(BloomFilter { blocks: bytes.as_chunks().0.iter().map(block).collect() })
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {

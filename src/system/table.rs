@@ -97,7 +97,7 @@ impl TableProvider for LazyTable {
     async fn scan(
         &self,
         _: &dyn Session,
-        projection: Option<&Vec<usize>>,
+        projection: Option<&[usize]>,
         _: &[Expr],
         _: Option<usize>,
     ) -> DfResult<Arc<dyn ExecutionPlan>> {
@@ -105,7 +105,11 @@ impl TableProvider for LazyTable {
         let batch = rows.finish().map_err(into_datafusion)?;
         let batches =
             if self.fixed.num_rows() == 0 { vec![batch] } else { vec![self.fixed.clone(), batch] };
-        Ok(MemorySourceConfig::try_new_exec(&[batches], self.schema(), projection.cloned())?)
+        Ok(MemorySourceConfig::try_new_exec(
+            &[batches],
+            self.schema(),
+            projection.map(<[usize]>::to_vec),
+        )?)
     }
 }
 
@@ -134,7 +138,7 @@ impl TableProvider for LiveTable {
     async fn scan(
         &self,
         session: &dyn Session,
-        projection: Option<&Vec<usize>>,
+        projection: Option<&[usize]>,
         filters: &[Expr],
         limit: Option<usize>,
     ) -> DfResult<Arc<dyn ExecutionPlan>> {

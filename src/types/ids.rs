@@ -19,22 +19,38 @@ macro_rules! id {
     };
 }
 
-id!(/// An object of the catalog: source, table, view, materialized view, sink, index.
-    ObjectId);
-id!(/// What one CREATE statement runs. A job has the number of its catalog object.
-    JobId);
-id!(/// A state table: one sorted, vnode-partitioned table of one operator or view.
-    TableId);
-id!(/// A subtree of a job's plan with one hash distribution.
-    FragmentId);
-id!(/// A stream from one fragment to one input port of another.
-    EdgeId);
-id!(/// An operator of a fragment; unique in the cluster, names error records and metrics.
-    OperatorId);
-id!(/// A connected component of the job graph: the unit of barrier, failure and recovery.
-    DomainId);
-id!(/// A process of the cluster. Given once; a node that lost its disk gets a new one.
-    NodeId);
+id!(
+    /// An object of the catalog: source, table, view, materialized view, sink, index.
+    ObjectId
+);
+id!(
+    /// What one CREATE statement runs. A job has the number of its catalog object.
+    JobId
+);
+id!(
+    /// A state table: one sorted, vnode-partitioned table of one operator or view.
+    TableId
+);
+id!(
+    /// A subtree of a job's plan with one hash distribution.
+    FragmentId
+);
+id!(
+    /// A stream from one fragment to one input port of another.
+    EdgeId
+);
+id!(
+    /// An operator of a fragment; unique in the cluster, names error records and metrics.
+    OperatorId
+);
+id!(
+    /// A connected component of the job graph: the unit of barrier, failure and recovery.
+    DomainId
+);
+id!(
+    /// A process of the cluster. Given once; a node that lost its disk gets a new one.
+    NodeId
+);
 
 impl From<ObjectId> for JobId {
     fn from(id: ObjectId) -> Self {

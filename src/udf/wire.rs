@@ -43,7 +43,7 @@ pub(crate) fn element(of: &DataType) -> Option<&DataType> {
 pub(crate) fn field(name: &str, of: &DataType) -> Field {
     let extension = |kind: &str| {
         Field::new(name, DataType::Utf8, true)
-            .with_metadata([(EXTENSION.to_owned(), kind.to_owned())].into())
+            .with_metadata([(EXTENSION.to_owned(), kind.to_owned())])
     };
     match (of, element(of)) {
         (_, Some(element)) => Field::new_list(name, field("item", element), true),

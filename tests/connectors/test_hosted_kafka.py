@@ -72,12 +72,11 @@ def msk_expiry(token, issued):
     signed = datetime.datetime.fromisoformat(query["X-Amz-Date"])
     with (
         SIGNER_LOCK,
-        mock.patch("botocore.auth.datetime") as clock,
+        mock.patch("botocore.auth.get_current_datetime", return_value=signed),
         mock.patch.object(
             MSKAuthTokenProvider, "__get_user_agent__", lambda: "eddyline"
         ),
     ):
-        clock.datetime.utcnow.return_value = signed
         theirs, _ = vars(MSKAuthTokenProvider)["__construct_auth_token"](
             REGION, credentials
         )

@@ -223,7 +223,7 @@ class RandomTable:
                     return
                 until(state, ("streaming", len(self.columns) + 2, expected))
                 assert texts(connection, f"VERIFY TABLE {self.name}") == []
-            except (AssertionError, psycopg.Error):
+            except AssertionError, psycopg.Error:
                 print(
                     *[
                         line

@@ -6,7 +6,7 @@ import subprocess
 class Certificates:
     def __init__(self, folder):
         self.folder, self.authority = folder, folder / "ca.pem"
-        self.request("ca")
+        self.request("ca", "-addext", "keyUsage=keyCertSign,cRLSign")
 
     def request(self, name, *arguments):
         command = [

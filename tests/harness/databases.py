@@ -36,7 +36,7 @@ def connected(connect):
     def attempt():
         try:
             return connect()
-        except (psycopg.OperationalError, pymysql.OperationalError):
+        except psycopg.OperationalError, pymysql.OperationalError:
             return None
 
     return until(attempt, bool)

@@ -12,7 +12,7 @@ from pyiceberg.table import StaticTable
 
 from environments import python_environment
 from harness.processes import at_scope_exit, spawn
-from harness.programs import require
+from harness.programs import maven_jar, require
 
 
 def iceberg(**options):
@@ -114,8 +114,8 @@ class Spark:
     def __init__(self, warehouse):
         require("java")
         home = python_environment("spark")
-        jar = next(
-            home.glob("lib/*/site-packages/*/jars/iceberg-spark-runtime-3.5_2.12-*.jar")
+        jar = maven_jar(
+            "org.apache.iceberg", "iceberg-spark-runtime-4.1_2.13", "1.12.0"
         )
         command = [
             home / "bin/python",

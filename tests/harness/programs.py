@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from environments import IS_CI, InstallError, install, python_environment
+from environments import CACHE, IS_CI, InstallError, install, python_environment
 
 
 def unavailable(reason):
@@ -113,6 +113,19 @@ def debian_program(program, *packages):
     return home / "usr/sbin" / program, os.environ | {
         "LD_LIBRARY_PATH": ":".join(map(str, home.glob("**/lib/*-linux-gnu")))
     }
+
+
+def maven_jar(group, artifact, version):
+    """A JAR of Maven Central, without its dependencies."""
+    require("curl")
+    home, name = CACHE / f"jar-{artifact}", f"{artifact}-{version}.jar"
+    folder = f"{group.replace('.', '/')}/{artifact}/{version}"
+    url = f"https://repo.maven.apache.org/maven2/{folder}/{name}"
+    try:
+        install(home, url, [["curl", "-fsSL", "--create-dirs", "-o", home / name, url]])
+    except InstallError as error:
+        unavailable(str(error))
+    return home / name
 
 
 def debezium_classpath():

@@ -342,7 +342,7 @@ def test_public_tables(server, folder):
                         StaticTable.from_metadata(str(file)).scan().to_arrow(),
                     )
                     duck().execute("CREATE OR REPLACE TABLE theirs AS FROM scanned")
-                except (ValueError, OSError, ValidationError):
+                except ValueError, OSError, ValidationError:
                     print("neither reads", file, answer.text)
                     continue
             compared += 1

@@ -48,7 +48,11 @@ async fn connect(server: &TestServer, trust: Trust) -> Result<Client, String> {
 /// Asks over HTTPS whether the server is alive.
 async fn https(server: &TestServer, authority: &Path) -> io::Result<String> {
     let roots = eddyline_rpc::pem::authorities(authority).expect("an authority");
-    let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    let config = ClientConfig::builder_with_provider(Arc::new(eddyline_env::crypto::provider()))
+        .with_safe_default_protocol_versions()
+        .expect("TLS versions")
+        .with_root_certificates(roots)
+        .with_no_client_auth();
     let stream = TcpStream::connect(&server.http).await?;
     let mut stream = TlsConnector::from(Arc::new(config))
         .connect(ServerName::try_from("localhost").expect("a name"), stream)

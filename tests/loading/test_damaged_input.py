@@ -1,5 +1,5 @@
-"""Arrow's and Parquet's decoders panic on some damaged input. That is the sender's
-error, and must not raise the alert for a bug.
+"""Damaged Arrow or Parquet input is the sender's error, and must not raise the alert for
+a bug, even if a decoder panics.
 """
 
 import pyarrow as pa
@@ -26,8 +26,7 @@ def test_an_arrow_stream(server):
         server.post("/v1/tables/t/rows", body, "application/vnd.apache.arrow.stream")
         for body in damaged(content, range(0, len(content), 4), 0x7F)
     ]
-    assert all(answer.status_code < 500 for answer in answers)
-    assert any("a buffer is too short" in answer.text for answer in answers)
+    assert {answer.status_code for answer in answers} == {200, 400}
     assert "eddyline_panics_total 0\n" in server.metrics()
 
 
@@ -35,15 +34,12 @@ def test_a_parquet_file(server, folder):
     pq.write_table(
         TABLE, folder / "good.parquet", compression="none", write_statistics=False
     )
-    messages = []
+    states = set()
     for number, content in enumerate(
         damaged((folder / "good.parquet").read_bytes(), range(4, 80), 0x06)
     ):
         (folder / f"{number}.parquet").write_bytes(content)
-        messages.append(
-            outcome(server, f"SELECT * FROM read_parquet('{folder}/{number}.parquet')")[
-                1
-            ]
-        )
-    assert any("a page is damaged" in message for message in messages)
+        query = f"SELECT * FROM read_parquet('{folder}/{number}.parquet')"
+        states.add(str(outcome(server, query)[0]))
+    assert "22000" in states and "XX000" not in states, states
     assert "eddyline_panics_total 0\n" in server.metrics()

@@ -168,7 +168,7 @@ def test_a_change_is_whole_or_absent(seed, prepared, tmp_path):
     data = shutil.copytree(folder, tmp_path / "data")
     try:
         server = Server(data, **({"EDDYLINE_FAILPOINTS": fault} if fault else {}))
-    except (AssertionError, psycopg.Error):
+    except AssertionError, psycopg.Error:
         server = Server(data)
     try:
         if not fault:

@@ -198,7 +198,7 @@ impl TlsCertificates {
     }
 
     pub fn config(&self, mode: TlsMode) -> Result<ClientConfig> {
-        let provider = Arc::new(crypto::ring::default_provider());
+        let provider = Arc::new(eddyline_env::crypto::provider());
         let verifier = SslModeVerifier {
             mode,
             roots: self.roots(mode)?,

@@ -19,7 +19,7 @@ use datafusion::physical_expr::aggregate::{
 };
 use datafusion::physical_expr::{PhysicalExpr, PhysicalSortExpr};
 use datafusion::physical_plan::aggregates::group_values::new_group_values;
-use datafusion::physical_plan::aggregates::order::GroupOrdering;
+use datafusion::physical_plan::aggregates::order::GroupClustering;
 use std::sync::Arc;
 
 fn batch(schema: &SchemaRef, columns: &[ArrayRef], rows: usize) -> Result<RecordBatch> {
@@ -51,7 +51,7 @@ fn sorted(keys: &[PhysicalSortExpr], rows: &RecordBatch) -> Result<UInt32Array> 
 pub fn group_numbers(keys: &[ArrayRef]) -> Result<(Vec<usize>, Vec<u32>)> {
     let fields: Vec<Field> =
         keys.iter().map(|key| Field::new("", key.data_type().clone(), true)).collect();
-    let mut groups = new_group_values(Arc::new(Schema::new(fields)), &GroupOrdering::None)?;
+    let mut groups = new_group_values(Arc::new(Schema::new(fields)), &GroupClustering::None)?;
     let mut numbers = Vec::with_capacity(keys[0].len());
     groups.intern(keys, &mut numbers)?;
     let mut firsts = vec![0; groups.len()];

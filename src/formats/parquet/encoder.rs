@@ -54,7 +54,8 @@ impl ParquetEncoder {
         let file = root
             .and_then(|root| SerializedFileWriter::new(Vec::new(), root, Arc::new(properties)))
             .map_err(failed)?;
-        let factory = Arc::new(ArrowRowGroupWriterFactory::new(&file, schema.clone()));
+        let factory =
+            Arc::new(ArrowRowGroupWriterFactory::try_new(&file, schema.clone()).map_err(failed)?);
         Ok(ParquetEncoder {
             pool,
             file,

@@ -1,6 +1,6 @@
 //! Iceberg's types: their JSON, and their Arrow and SQL equivalents.
 
-use arrow::datatypes::{DataType, Field, FieldRef, Fields, TimeUnit};
+use arrow::datatypes::{DataType, Field, FieldRef, Fields, Metadata, TimeUnit};
 use eddyline_formats::convert::from_arrow::EXTENSION;
 use eddyline_types::{Error, Result};
 use parquet::arrow::PARQUET_FIELD_ID_META_KEY;
@@ -283,7 +283,10 @@ impl NestedField {
             (self.of == IcebergType::Uuid).then(|| (EXTENSION.to_owned(), "arrow.uuid".to_owned()));
         let metadata =
             uuid.into_iter().chain([(PARQUET_FIELD_ID_META_KEY.to_owned(), self.id.to_string())]);
-        Ok(Arc::new(Field::new(&self.name, of, !self.required).with_metadata(metadata.collect())))
+        Ok(Arc::new(
+            Field::new(&self.name, of, !self.required)
+                .with_metadata(metadata.collect::<Metadata>()),
+        ))
     }
 
     pub(crate) fn blame(&self, error: Error) -> Error {

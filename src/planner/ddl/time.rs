@@ -139,7 +139,7 @@ fn watermark(
         expr: encode_expr(&expr, &own)?,
         idle_micros: Some(DEFAULT_IDLE_MICROS),
         advances_when_idle: false,
-        max_ahead_micros: Some(DEFAULT_AHEAD_MICROS).filter(|_| !ty.is_integer()),
+        max_ahead_micros: (!ty.is_integer()).then_some(DEFAULT_AHEAD_MICROS),
         is_processing_time: is_processing_time(&relation.columns[column]),
     };
     let options = tree.time_options.iter().filter(|(name, _)| *name != RETENTION);

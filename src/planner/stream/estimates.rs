@@ -64,7 +64,7 @@ pub(super) fn query_estimates(
     statistics.with_estimator(|estimator| {
         let ordered = super::optimize::with_join_order(
             plan.clone(),
-            Some(&estimator).filter(|_| context.orders_joins()),
+            context.orders_joins().then_some(&estimator),
         );
         if let Ok(plan) = ordered {
             lines.extend([String::new(), "Estimates:".to_owned()]);

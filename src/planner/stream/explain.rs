@@ -130,7 +130,7 @@ pub(crate) fn lookup(lookup: &KeyLookup, catalog: &Catalog) -> String {
 fn logical(plan: &datafusion::logical_expr::LogicalPlan, depth: usize, lines: &mut Vec<String>) {
     let plan = redacted_plan(plan)
         .and_then(with_sql_constants)
-        .map_or_else(String::new, |plan| plan.display_indent().to_string());
+        .map_or_else(|| "(cannot be shown)".to_owned(), |plan| plan.display_indent().to_string());
     lines.extend(plan.lines().map(|line| format!("{}{}", "  ".repeat(depth), without_marks(line))));
 }
 

@@ -171,7 +171,7 @@ pub(super) fn embed(
             .enumerate()
             .skip(schema.fields().len())
             .map(|(at, field)| field.clone().with_name(name(at)));
-        DFSchema::from_unqualified_fields(added.collect(), Default::default())
+        DFSchema::from_unqualified_fields(added.collect(), arrow::datatypes::Metadata::new())
             .and_then(|added| schema.join(&added))
             .map_err(from_datafusion)
     };

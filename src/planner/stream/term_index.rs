@@ -41,7 +41,7 @@ pub(super) fn plan_index(
 
     let schema = DFSchema::from_unqualified_fields(
         rows.schema.iter().cloned().collect(),
-        Default::default(),
+        arrow::datatypes::Metadata::new(),
     )
     .map_err(from_datafusion)?;
     let function = functions::find(INDEX_TERMS)

@@ -79,6 +79,7 @@ impl RaftNetworkFactory<TypeConfig> for RaftPeerFactory {
 }
 
 impl RaftPeer {
+    #[expect(clippy::result_large_err, reason = "openraft's traits return this error")]
     async fn ask<Q, A, E>(&self, method: u32, request: &Q, wait: Duration) -> RpcResult<A, E>
     where
         Q: Serialize,

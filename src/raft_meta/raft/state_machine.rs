@@ -215,6 +215,7 @@ impl RaftSnapshotBuilder<TypeConfig> for MetaSnapshotBuilder {
     }
 }
 
+#[expect(clippy::result_large_err, reason = "openraft's traits return this error")]
 async fn store_snapshot(
     writer: &RaftLogWriter,
     meta: &RaftSnapshotMeta,

@@ -16,7 +16,7 @@ use datafusion::execution::TaskContext;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
 use datafusion::logical_expr::{LogicalPlan, TableScan};
 use datafusion::physical_plan::aggregates::group_values::{GroupValues, new_group_values};
-use datafusion::physical_plan::aggregates::order::GroupOrdering;
+use datafusion::physical_plan::aggregates::order::GroupClustering;
 use datafusion::physical_plan::execution_plan::reset_plan_states;
 use datafusion::physical_plan::recursive_query::RecursiveQueryExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
@@ -166,7 +166,7 @@ fn execute(
         bytes: [0; 2],
         seen: query
             .is_distinct()
-            .then(|| new_group_values(plan.schema(), &GroupOrdering::None))
+            .then(|| new_group_values(plan.schema(), &GroupClustering::None))
             .transpose()?,
         memory: MemoryConsumer::new("RecursiveQuery").register(outer.memory_pool()),
         round: execute_stream(query.static_term().clone(), outer)?,

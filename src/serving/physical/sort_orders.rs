@@ -23,7 +23,8 @@ use datafusion::physical_expr::{
 use datafusion::physical_expr_common::physical_expr::is_volatile;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_optimizer::enforce_distribution::{
-    DistributionContext, PlanWithKeyRequirements, adjust_input_keys_ordering, ensure_distribution,
+    DistributionContext, PlanWithKeyRequirements, adjust_input_keys_ordering,
+    ensure_distribution_with_stats,
 };
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
 use datafusion::physical_plan::coalesce_partitions::CoalescePartitionsExec;
@@ -34,6 +35,7 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
+use datafusion::physical_plan::statistics::StatisticsContext;
 use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
 use datafusion::physical_plan::{ExecutionPlanProperties, replace_children_if_necessary};
 use eddyline_expr::walk::WalkTree;
@@ -140,16 +142,17 @@ fn follows_sort(mut plan: &Plan) -> bool {
 
 fn place_exchanges(plan: Plan, config: &ConfigOptions) -> Result<Plan> {
     let mut serial = None;
+    let statistics = StatisticsContext::new();
     let placed = DistributionContext::new_default(plan).map_up(|node| {
         if !follows_sort(&node.plan) {
-            return ensure_distribution(node, config);
+            return ensure_distribution_with_stats(node, config, &statistics);
         }
         let serial = serial.get_or_insert_with(|| {
             let mut serial = config.clone();
             serial.optimizer.enable_round_robin_repartition = false;
             serial
         });
-        ensure_distribution(node, serial)
+        ensure_distribution_with_stats(node, serial, &statistics)
     });
     Ok(placed?.data.plan)
 }

@@ -88,7 +88,8 @@ impl Binder<'_> {
             (
                 Sql::Array(
                     ArrayElemTypeDef::AngleBracket(inner)
-                    | ArrayElemTypeDef::SquareBracket(inner, _),
+                    | ArrayElemTypeDef::SquareBracket(inner, _)
+                    | ArrayElemTypeDef::Qualified(inner, _),
                 ),
                 _,
             ) => {
@@ -139,7 +140,7 @@ impl Binder<'_> {
     fn nested_type(&self, parts: &[&str], depth: usize) -> Result<ColumnType> {
         let part =
             |name: &str, text: &str| match parse_stored_expr(&format!("CAST(NULL AS {text})")) {
-                Ok(ast::Expr::Cast { data_type, array: false, .. }) => {
+                Ok(ast::Expr::Cast { data_type, .. }) => {
                     Ok(ColumnDef::of_type(name, self.type_at(&data_type, depth + 1)?))
                 }
                 _ => Err(Error::user(
@@ -150,8 +151,10 @@ impl Binder<'_> {
         match parts {
             ["struct", fields @ ..] => composite(
                 fields
-                    .chunks_exact(2)
-                    .map(|field| part(field[0], field[1]))
+                    .as_chunks()
+                    .0
+                    .iter()
+                    .map(|[name, of]| part(name, of))
                     .collect::<Result<_>>()?,
             ),
             ["map", key, value] => {

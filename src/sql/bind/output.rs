@@ -105,10 +105,10 @@ fn type_name(sql: &sqlparser::ast::DataType) -> String {
             of.pg_type().name.into()
         }
         _ => match sql {
-            sqlparser::ast::DataType::Array(sqlparser::ast::ArrayElemTypeDef::SquareBracket(
-                element,
-                _,
-            )) => type_name(element),
+            sqlparser::ast::DataType::Array(
+                sqlparser::ast::ArrayElemTypeDef::SquareBracket(element, _)
+                | sqlparser::ast::ArrayElemTypeDef::Qualified(element, _),
+            ) => type_name(element),
             sqlparser::ast::DataType::Custom(name, _) => {
                 let name = super::names::path(name).unwrap_or_default().pop().unwrap_or_default();
                 name.split(crate::parse::nested_types::SEPARATOR)

@@ -62,7 +62,9 @@ pub(crate) fn builtin_type(sql: &Sql) -> Result<SqlType> {
             }
         }
         Sql::Array(
-            ArrayElemTypeDef::AngleBracket(inner) | ArrayElemTypeDef::SquareBracket(inner, _),
+            ArrayElemTypeDef::AngleBracket(inner)
+            | ArrayElemTypeDef::SquareBracket(inner, _)
+            | ArrayElemTypeDef::Qualified(inner, _),
         ) => builtin_type(inner)?.array(),
         Sql::Regclass => SqlType::BigInt,
         Sql::Custom(name, _) => {

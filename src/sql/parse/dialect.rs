@@ -268,6 +268,7 @@ impl Dialect for PostgresDialect {
                     Keyword::MEMBER
                         | Keyword::MATCH
                         | Keyword::DIV
+                        | Keyword::GLOB
                         | Keyword::REGEXP
                         | Keyword::RLIKE
                         | Keyword::XOR

@@ -4,7 +4,7 @@
 use super::{MAX_RELATIONS, TextPositions, nested_types, too_deep, traversal, word};
 use eddyline_expr::cancellation;
 use eddyline_types::{Error, Result};
-use sqlparser::ast::{AccessExpr, AssignmentTarget, BinaryOperator, Expr, MergeAction};
+use sqlparser::ast::{AccessExpr, BinaryOperator, Expr};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 use std::mem::take;
 
@@ -24,8 +24,6 @@ pub(crate) const SESSION_GAP: &str = "\u{3}session gap";
 pub(crate) const NO_KEY: &str = "\u{3}no key";
 /// `FOR KEY SHARE` is `FOR SHARE OF KEY_ONLY FOR SHARE`.
 pub(crate) const KEY_ONLY: &str = "\u{3}key only";
-/// The column that DO NOTHING sets in MERGE.
-const NOTHING: &str = "\u{3}nothing";
 
 /// The subscripts and the value of an assignment.
 pub(crate) fn assigned_part(value: &Expr) -> (&[AccessExpr], &Expr) {
@@ -35,17 +33,6 @@ pub(crate) fn assigned_part(value: &Expr) -> (&[AccessExpr], &Expr) {
         return (access_chain, right);
     }
     (&[], value)
-}
-
-pub(crate) fn does_nothing(action: &MergeAction) -> bool {
-    let column = match action {
-        MergeAction::Insert(insert) => insert.columns.first(),
-        MergeAction::Update(update) => update.assignments.first().and_then(|a| {
-            if let AssignmentTarget::ColumnName(c) = &a.target { Some(c) } else { None }
-        }),
-        MergeAction::Delete { .. } => None,
-    };
-    column.and_then(|name| name.0.first()?.as_ident()).is_some_and(|name| name.value == NOTHING)
 }
 
 fn mark(name: &str) -> Token {
@@ -87,8 +74,6 @@ struct BracketState {
     in_set_list: bool,
     /// Behind the SIMILAR of `substring`.
     in_similar: bool,
-    /// The last clause of MERGE is WHEN NOT MATCHED.
-    unmatched: bool,
     /// What the last keywords started, while the rule for its next part is pending.
     awaited: ExpectedClause,
     /// Where the right sides start of the joins that still lack their condition.
@@ -239,22 +224,6 @@ fn rule(
             (1, vec![key("FROM")])
         }
         (_, ["escape", ..]) if bracket.in_similar => (1, vec![key("FOR")]),
-        ("then", ["do", "nothing", ..]) if bracket.unmatched => (
-            2,
-            vec![
-                key("INSERT"),
-                Token::LParen,
-                mark(NOTHING),
-                Token::RParen,
-                key("VALUES"),
-                Token::LParen,
-                key("NULL"),
-                Token::RParen,
-            ],
-        ),
-        ("then", ["do", "nothing", ..]) => {
-            (2, vec![key("UPDATE"), key("SET"), mark(NOTHING), Token::Eq, key("NULL")])
-        }
         _ => return None,
     })
 }
@@ -339,10 +308,10 @@ impl TokenSite<'_> {
 /// An option such as `timestamptz.handling.mode => ..` becomes one name.
 fn dotted_argument_name(site: &TokenSite<'_>) -> Replacement {
     let ("(" | ",", Token::Word(_)) = (site.before(), &site.token.token) else { return None };
-    let is_part = |pair: &&[TokenWithSpan]| {
+    let is_part = |pair: &&[TokenWithSpan; 2]| {
         matches!((&pair[0].token, &pair[1].token), (Token::Period, Token::Word(_)))
     };
-    let length = 2 * site.rest.chunks_exact(2).take_while(is_part).count();
+    let length = 2 * site.rest.as_chunks().0.iter().take_while(is_part).count();
     if length == 0 || !matches!(site.rest.get(length)?.token, Token::RArrow | Token::Assignment) {
         return None;
     }
@@ -470,7 +439,6 @@ impl TokenRewriter {
             (_, ["from" | "where" | "returning" | ";", ..]) if before != "distinct" => {
                 bracket.in_set_list = false
             }
-            ("when" | "not", ["matched", ..]) => bracket.unmatched = before == "not",
             _ => {}
         }
         Ok(None)

@@ -234,7 +234,7 @@ pub(crate) fn decode_schema(bytes: &[u8]) -> Result<SchemaRef, String> {
     // `try_schema_from_flatbuffer_bytes` wants a whole IPC message around the schema; what is
     // stored is the schema alone.
     let schema = arrow_ipc::root_as_schema(bytes).map_err(|e| e.to_string())?;
-    Ok(Arc::new(arrow_ipc::convert::fb_to_schema(schema)))
+    arrow_ipc::convert::try_fb_to_schema(schema).map(Arc::new).map_err(|error| error.to_string())
 }
 
 /// Refuses what blocks cannot hold: dictionaries would need messages of their own.

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
-use tokio_rustls::rustls::{self, ClientConfig, RootCertStore};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
 const WINDOW_BYTES: u32 = 4 << 20;
@@ -56,8 +56,7 @@ async fn handshake(
 fn tls() -> Result<TlsConnector, GrpcError> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    let builder =
-        ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder = ClientConfig::builder_with_provider(Arc::new(eddyline_env::crypto::provider()));
     let mut config = builder
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)

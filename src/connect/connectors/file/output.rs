@@ -170,7 +170,7 @@ fn portable(name: &str, array: &ArrayRef) -> Result<(Field, ArrayRef)> {
     let extension = (*of == UUID).then(|| (EXTENSION.to_owned(), "arrow.uuid".to_owned()));
     Ok((
         Field::new(name, converted.data_type().clone(), true)
-            .with_metadata(extension.into_iter().collect()),
+            .with_metadata(extension.into_iter().collect::<arrow::datatypes::Metadata>()),
         converted,
     ))
 }

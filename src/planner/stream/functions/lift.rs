@@ -289,6 +289,7 @@ impl CallLifter<'_> {
             schema,
             null_equality,
             null_aware,
+            null_aware_value_keys: _,
         } = join;
         let mut conditions = Vec::from_iter(filter.into_iter().flat_map(split_conjunction_owned));
         // An inner join calls a function only for the pairs that match otherwise.
@@ -296,7 +297,6 @@ impl CallLifter<'_> {
             conditions
                 .extract_if(.., |condition| join_type == JoinType::Inner && has_call(condition)),
         );
-        let is_lookup = |node: &LogicalPlan| matches!(node, LogicalPlan::TableScan(scan) if scan.source.downcast_ref::<RelationSource>().is_some_and(|source| source.is_lookup));
         let left = self.extend(left, on.iter_mut().map(|(key, _)| key).chain(&mut conditions))?;
         let right = if right.has(is_lookup) {
             right
@@ -398,4 +398,9 @@ fn read_columns(exprs: &[&Expr], schema: &DFSchema) -> Vec<Expr> {
         .filter(is_read)
         .map(|(_, column)| Expr::Column(column))
         .collect()
+}
+
+fn is_lookup(node: &LogicalPlan) -> bool {
+    let LogicalPlan::TableScan(scan) = node else { return false };
+    scan.source.downcast_ref::<RelationSource>().is_some_and(|source| source.is_lookup)
 }

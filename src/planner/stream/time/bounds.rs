@@ -180,7 +180,7 @@ pub(crate) fn oldest(
         side: 0,
         column: time,
         bound,
-        spared: Some((partition, spared)).filter(|_| spared != RetainedRows::Last(0)),
+        spared: (spared != RetainedRows::Last(0)).then_some((partition, spared)),
     })
 }
 

@@ -53,8 +53,7 @@ fn at_least(high: &Logical, low: &Logical, schema: &DFSchema) -> Option<(usize, 
         _ => ((column(high)?, column(low)?), 0),
     };
     let is_day = |at: usize| *schema.field(at).data_type() == arrow::datatypes::DataType::Date32;
-    Some((a, b, distance.checked_add(b_shift)?.checked_sub(a_shift)?))
-        .filter(|_| is_day(a) == is_day(b))
+    (is_day(a) == is_day(b)).then_some((a, b, distance.checked_add(b_shift)?.checked_sub(a_shift)?))
 }
 
 fn time_orders(plan: &StreamPlan, join: &HashJoinOp) -> Vec<TimeOrder> {

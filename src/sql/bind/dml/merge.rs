@@ -14,7 +14,7 @@ use eddyline_protocol::Relation;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{
     self, JoinConstraint, MergeAction, MergeClause, MergeClauseKind, MergeInsertExpr,
-    MergeInsertKind, MergeUpdateExpr,
+    MergeInsertKind, MergeUpdateExpr, MergeUpdateKind,
 };
 use std::sync::Arc;
 
@@ -89,7 +89,7 @@ impl QueryBinder<'_> {
         action: &MergeAction,
     ) -> Result<Option<TableModification>> {
         let (kind, new) = match action {
-            _ if crate::parse::token_rewrites::does_nothing(action) => return Ok(None),
+            MergeAction::DoNothing { .. } => return Ok(None),
             MergeAction::Insert(MergeInsertExpr {
                 columns,
                 kind: MergeInsertKind::Values(values),
@@ -105,7 +105,7 @@ impl QueryBinder<'_> {
             }
             MergeAction::Update(MergeUpdateExpr {
                 update_token: _,
-                assignments,
+                kind: MergeUpdateKind::Set(assignments),
                 update_predicate: None,
                 delete_predicate: None,
             }) => (DmlKind::Update, self.updated_row(relation, old, assignments)?),

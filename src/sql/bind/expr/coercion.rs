@@ -267,7 +267,10 @@ impl QueryBinder<'_> {
         let value = match (expr, to) {
             (
                 ast::Expr::Array(array),
-                ast::DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)),
+                ast::DataType::Array(
+                    ArrayElemTypeDef::SquareBracket(element, _)
+                    | ArrayElemTypeDef::Qualified(element, _),
+                ),
             ) if !array.elem.is_empty() => {
                 let is_deeper = |item: &ast::Expr| {
                     matches!(item, ast::Expr::Array(_))
@@ -281,7 +284,10 @@ impl QueryBinder<'_> {
             }
             (
                 ast::Expr::Value(value),
-                ast::DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)),
+                ast::DataType::Array(
+                    ArrayElemTypeDef::SquareBracket(element, _)
+                    | ArrayElemTypeDef::Qualified(element, _),
+                ),
             ) if is_object_id(element) => {
                 let value = self.literal(&value.value)?;
                 let names =

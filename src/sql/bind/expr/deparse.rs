@@ -401,7 +401,6 @@ impl Deparser<'_, '_> {
                 kind: ast::CastKind::Cast | ast::CastKind::DoubleColon,
                 expr,
                 data_type,
-                array: false,
                 format: None,
             } => self.explicit_cast(expr, data_type),
             Sql::TypedString(typed) => {

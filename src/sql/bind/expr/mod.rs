@@ -105,15 +105,9 @@ impl QueryBinder<'_> {
                 self.cast_of(&Sql::Value(value.clone()), data_type)
             }
             Sql::Interval(interval) => self.interval(interval),
-            Sql::Cast { kind, expr, data_type, array, format } => {
+            Sql::Cast { kind, expr, data_type, format } => {
                 refuse(&[(format.is_some(), "CAST ... FORMAT")])?;
-                let list = array.then(|| {
-                    ast::DataType::Array(ast::ArrayElemTypeDef::SquareBracket(
-                        Box::new(data_type.clone()),
-                        None,
-                    ))
-                });
-                self.cast_syntax(kind, expr, list.as_ref().unwrap_or(data_type))
+                self.cast_syntax(kind, expr, data_type)
             }
             Sql::Collate { expr, collation } => {
                 check_collation(&path(collation)?.pop().unwrap_or_default())
@@ -158,14 +152,14 @@ impl QueryBinder<'_> {
                 if *negated { "!~~" } else { "~~" },
                 *any,
                 pattern,
-                escape_char.as_ref(),
+                escape_char.as_deref(),
             ),
             Sql::ILike { negated, any, expr, pattern, escape_char } => self.like(
                 expr,
                 if *negated { "!~~*" } else { "~~*" },
                 *any,
                 pattern,
-                escape_char.as_ref(),
+                escape_char.as_deref(),
             ),
             Sql::Case { case_token: _, end_token: _, operand, conditions, else_result } => {
                 self.case(operand.as_deref(), conditions, else_result.as_deref())
@@ -189,7 +183,7 @@ impl QueryBinder<'_> {
                     Sql::BinaryOp { left, op, right } if operators::symbol(op) == "ESCAPE" => {
                         (left, right.as_ref().clone())
                     }
-                    _ => (pattern, escape_char.clone().map_or_else(|| text("\\"), Sql::Value)),
+                    _ => (pattern, escape_char.as_deref().cloned().unwrap_or_else(|| text("\\"))),
                 };
                 Ok(self
                     .keyword_call("similar_to", &[Some(expr), Some(pattern), Some(&escape)])?

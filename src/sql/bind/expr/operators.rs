@@ -269,7 +269,7 @@ impl QueryBinder<'_> {
         symbol: &str,
         any: bool,
         pattern: &Sql,
-        escape: Option<&ast::ValueWithSpan>,
+        escape: Option<&Sql>,
     ) -> Result<TypedExpr> {
         // The parser takes `ALL (..)` and `SOME (..)` for calls.
         let quantified = match pattern {
@@ -293,7 +293,7 @@ impl QueryBinder<'_> {
         }
         let (text, mut pattern) = (self.expr(text)?, self.expr(pattern)?);
         if let Some(escape) = escape {
-            let escape = self.literal(&escape.value)?;
+            let escape = self.expr(escape)?;
             pattern = self.call("like_escape", vec![pattern, escape])?;
         }
         self.operator(symbol, text, pattern)

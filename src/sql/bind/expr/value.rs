@@ -1,7 +1,7 @@
 //! A bound expression with its type, and the keys by which values compare.
 
 use super::coercion::leaf;
-use crate::bind::query::{plans, refuse};
+use crate::bind::query::{plans, refuse, unsupported};
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::datatypes::{DataType, Schema};
 use datafusion::logical_expr::{Case, Expr, SortExpr, Volatility, lit};
@@ -14,7 +14,7 @@ use eddyline_protocol::declared_type::DeclaredType;
 use eddyline_protocol::{ColumnDef, TextLength};
 use eddyline_types::sql_types::NUMERIC;
 use eddyline_types::{Result, SqlType};
-use sqlparser::ast::{OrderByExpr, OrderByOptions};
+use sqlparser::ast::{OrderByExpr, OrderByOptions, OrderBySort};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -315,9 +315,15 @@ pub(crate) fn equality_key(value: TypedExpr) -> Expr {
 }
 
 pub(crate) fn sort_key(value: TypedExpr, item: &OrderByExpr) -> Result<SortExpr> {
-    let OrderByExpr { expr: _, options: OrderByOptions { asc, nulls_first }, with_fill } = item;
+    let OrderByExpr { expr: _, options: OrderByOptions { sort, nulls_first }, with_fill } = item;
     refuse(&[(with_fill.is_some(), "WITH FILL")])?;
-    let ascending = asc.unwrap_or(true);
+    let ascending = match sort {
+        None | Some(OrderBySort::Asc) => true,
+        Some(OrderBySort::Desc) => false,
+        Some(OrderBySort::Using(operator)) => {
+            return Err(unsupported(format!("ORDER BY ... USING {operator}")));
+        }
+    };
     Ok(super::order_key(value)?.sort(ascending, nulls_first.unwrap_or(!ascending)))
 }
 

@@ -192,9 +192,9 @@ impl QueryBinder<'_> {
             TableFactor::JsonTable { .. } | TableFactor::OpenJsonTable { .. } => {
                 Err(unsupported("JSON_TABLE"))
             }
-            TableFactor::Pivot { .. } | TableFactor::Unpivot { .. } => {
-                Err(unsupported("PIVOT or UNPIVOT"))
-            }
+            TableFactor::Pivot { .. }
+            | TableFactor::Unpivot { .. }
+            | TableFactor::UnpivotExpr { .. } => Err(unsupported("PIVOT or UNPIVOT")),
             TableFactor::MatchRecognize { .. } => Err(unsupported("MATCH_RECOGNIZE")),
             TableFactor::XmlTable { .. } => Err(unsupported("XMLTABLE")),
             TableFactor::SemanticView { .. } => Err(unsupported("SEMANTIC_VIEW")),

@@ -124,6 +124,7 @@ impl MentionFinder {
             ast::DataType::Custom(name, _) => self.name(ReferenceKind::Type, name),
             ast::DataType::Array(
                 ast::ArrayElemTypeDef::SquareBracket(element, _)
+                | ast::ArrayElemTypeDef::Qualified(element, _)
                 | ast::ArrayElemTypeDef::AngleBracket(element)
                 | ast::ArrayElemTypeDef::Parenthesis(element),
             ) => self.data_type(element),

@@ -82,7 +82,7 @@ pub(super) fn bytes(row: &Row, at: usize) -> Option<&[u8]> {
 impl MySqlClient {
     pub async fn connect(login: &DatabaseLogin) -> Result<Self> {
         // The library uses the process's default TLS provider, which may already be installed.
-        let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
+        let _ = eddyline_env::crypto::provider().install_default();
         let roots = login.certificates.root_certificates()?;
         let tls = SslOpts::default()
             .with_client_identity(

@@ -216,7 +216,7 @@ impl<'a> PgOutputDecoder<'a> {
     fn describe(&mut self, body: &mut &[u8]) -> Result<()> {
         let oid = *self.described.insert(take_u32(body)?);
         let table = TableName { schema: take_text(body)?, name: take_text(body)? };
-        let is_full = take(body)? == [b'f'];
+        let is_full = take(body)? == *b"f";
         let mut columns = Vec::new();
         for _ in 0..u16::from_be_bytes(take(body)?) {
             let is_identity = take(body)? == [1] && !is_full;
@@ -242,7 +242,7 @@ impl<'a> PgOutputDecoder<'a> {
     ) -> Result<()> {
         let (mut old, mut new) = (None, None);
         while !body.is_empty() {
-            let side = if take(body)? == [b'N'] { &mut new } else { &mut old };
+            let side = if take(body)? == *b"N" { &mut new } else { &mut old };
             if side.insert(tuple(body)?).len() != relation.columns.len() {
                 return Err(malformed("a row whose columns do not match its table"));
             }
