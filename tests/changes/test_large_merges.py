@@ -89,3 +89,34 @@ def test_two_steps_and_one_key(tmp_path, start, first):
     assert server.rows("SELECT sum(v), min(id) FROM t") == [
         (str(2 * (9001 - first)), str(first))
     ]
+
+
+@pytest.mark.parametrize("start", [Server, spilling])
+@pytest.mark.parametrize("last", [1, 9000])
+def test_an_insert_sees_the_keys_of_earlier_steps(tmp_path, postgres, start, last):
+    new = f"SELECT n, 1 FROM generate_series(1, {last}) n"
+    inserted = f"WITH a AS (INSERT INTO s {new} RETURNING id)"
+    deleted = "WITH a AS (DELETE FROM s RETURNING id)"
+    moved = "WITH a AS (UPDATE s SET id = 1 RETURNING id)"
+    again = "INSERT INTO s SELECT id, 2 FROM a"
+    statements = [
+        *(f"{first} {again}" for first in (inserted, deleted, moved)),
+        *(
+            f"{first} {again} ON CONFLICT DO NOTHING"
+            for first in (inserted, deleted, moved)
+        ),
+        f"{inserted} UPDATE s SET id = (SELECT min(id) FROM a)",
+    ]
+    server = start(tmp_path)
+    server.run("SET on_duplicate_key = error")
+    for statement in statements:
+        outcomes = []
+        for each in (server, postgres):
+            each.run(
+                "CREATE TABLE s (id int PRIMARY KEY, v int)",
+                "INSERT INTO s VALUES (0, 0)",
+            )
+            outcome = state(each.connection, statement)
+            outcomes.append((outcome, each.rows("SELECT * FROM s ORDER BY id")))
+            each.run("DROP TABLE s")
+        assert outcomes[0] == outcomes[1], statement

@@ -1,7 +1,8 @@
 //! MERGE and data-modifying WITH queries. Tables whose rows may be updated or deleted are locked
 //! whole, so no step is ever computed twice.
 //!
-//! Changes stay in memory until the last step. Once they are too many, [`BulkSteps`] takes over.
+//! Changes stay in memory until the last step. Once they are too many, or an INSERT must see
+//! another step's rows, [`BulkSteps`] takes over.
 
 use super::bulk::{self, BulkOutcome};
 use super::bulk_steps::{BulkSteps, NumberedStep};
@@ -18,14 +19,15 @@ use eddyline_protocol::Relation;
 use eddyline_protocol::control::DmlChanges;
 use eddyline_serving::step_result::{StepResult, with_results};
 use eddyline_serving::write::conflict::{self, InsertRequest};
-use eddyline_serving::write::rows::{compute, touched};
+use eddyline_serving::write::keys::table_keys;
+use eddyline_serving::write::rows::{all_touched, compute, touched};
 use eddyline_serving::{CancelToken, DmlExecution, DmlRows, QueryRun, ReadPoint};
 use eddyline_sql::statement::{CompoundStatement, CompoundStep, DmlKind, DmlStatement};
 use eddyline_types::chunk::slice_bytes;
-use eddyline_types::{Error, ObjectId, Result};
+use eddyline_types::{Chunk, Error, ObjectId, Result};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 struct StepRunner<'a> {
@@ -116,19 +118,62 @@ impl<'a> StepRunner<'a> {
         let parts = cancel.race(serving.statement_rows(point, &request, Some(part_bytes))).await?;
         let bytes = self.change_memory.bytes() + slice_bytes(&parts.rows);
         let is_large = self.bulk.is_some() || parts.has_more() || bytes > part_bytes;
-        if is_large || self.change_memory.resize(bytes).is_err() {
-            let start = || BulkSteps::new(session, self.statement, point, cancel);
-            let bulk = self.bulk.get_or_insert_with(start);
-            for (earlier, changes) in std::mem::take(&mut self.changes) {
-                Box::pin(bulk.add_computed(session, earlier, changes)).await?;
-            }
-            self.change_memory.resize(0)?;
+        let is_insert = at.1.kind == DmlKind::Insert;
+        if is_large
+            || self.change_memory.resize(bytes).is_err()
+            || is_insert && self.may_conflict(session, at.1, [&parts.rows])?
+        {
+            let bulk = self.write_changes(session).await?;
             return Box::pin(bulk.add(session, at, &request, parts)).await;
         }
         let DmlRows { changes, affected, returning } =
             cancel.race(changed_rows(session, point, at.1, &request, parts.rows)).await?;
+        let changed = changes.changes.iter().map(Chunk::batch);
+        let may_conflict = self.may_conflict(session, at.1, changed)?;
         self.changes.extend((affected > 0).then_some((at, changes)));
+        if may_conflict {
+            self.write_changes(session).await?;
+        }
         Ok(BulkOutcome { affected, returned: futures::stream::iter(returning.map(Ok)).boxed() })
+    }
+
+    /// Whether an earlier step has a primary key of `rows`, and one of the two is an INSERT that
+    /// must see the other's row.
+    fn may_conflict<'r>(
+        &self,
+        session: &Session,
+        step: &DmlStatement,
+        rows: impl IntoIterator<Item = &'r RecordBatch>,
+    ) -> Result<bool> {
+        let mut taken = HashSet::new();
+        let (table, desc) = self.point.relation(step.relation)?;
+        for ((_, earlier), changes) in &self.changes {
+            if earlier.relation == step.relation
+                && table.has_primary_key()
+                && (reads_existing(session, step) || reads_existing(session, earlier))
+            {
+                let keys = all_touched(&table, &desc, changes)?;
+                taken.extend(keys.iter().flatten().map(<[u8]>::to_vec));
+            }
+        }
+        for batch in rows.into_iter().filter(|_| !taken.is_empty()) {
+            let keys = table_keys(self.point, step.relation, batch)?;
+            if keys.iter().flatten().any(|key| taken.contains(key)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Writes the changes so far to the transaction, where later steps see them.
+    async fn write_changes(&mut self, session: &mut Session) -> Result<&mut BulkSteps<'a>> {
+        let start = || BulkSteps::new(session, self.statement, self.point, self.cancel);
+        let bulk = self.bulk.get_or_insert_with(start);
+        for (earlier, changes) in std::mem::take(&mut self.changes) {
+            Box::pin(bulk.add_computed(session, earlier, changes)).await?;
+        }
+        self.change_memory.resize(0)?;
+        Ok(bulk)
     }
 
     /// Writes what a large statement has left. Of any other, locks and returns the changes.
