@@ -59,6 +59,8 @@ CONSTRUCTS = {
     "case result": Construct("CASE WHEN b THEN @ END", "i"),
     "case else": Construct("CASE WHEN i = 2 THEN 2 ELSE @ END", "i"),
     "case condition": Construct("CASE WHEN @ THEN true ELSE false END", "b"),
+    "case null test": Construct("CASE WHEN (i < @) IS NULL THEN NULL ELSE i END", "i"),
+    "volatile case": Construct("CASE WHEN (random() < @) IS NOT NULL THEN i END", "i"),
     "case operand": Construct("CASE @ WHEN 2 THEN 3 WHEN 1 THEN 1 END", "i"),
     "coalesce": Construct("coalesce(@, 2)", "a[1]"),
     "coalesce default": Construct("coalesce(a[2], @)", "i"),

@@ -40,7 +40,8 @@ def of_argument(client, example, literal, types):
         level = f"({before}\0{after}) IS NULL THEN NULL ELSE {literal[0]}{cast}"
         construct = Construct(f"CASE WHEN {level} END", core, hole="\0")
         is_same = result(client, f"SELECT {before}{core}{after} FROM t") == expected
-        if is_same and result(client, construct.nested(2)):
+        # The rows of a set-returning function multiply at each level.
+        if is_same and len(result(client, construct.nested(2)) or []) == 1:
             return construct
     return None
 

@@ -44,10 +44,11 @@ pub(crate) use value::{pack, unpack};
 use super::names::path;
 use super::query::{QueryBinder, refuse, unsupported};
 use arrow::datatypes::DataType;
-use datafusion::logical_expr::{Case, Expr, try_cast};
+use datafusion::logical_expr::{Case, Expr, lit, try_cast};
 use eddyline_expr::casts;
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::pg_types;
+use eddyline_expr::walk::WalkTree;
 use eddyline_types::sql_types::{JSON, JSONB, is_extended};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, CastKind, CeilFloorKind, DateTimeField, Expr as Sql, TrimWhereField};
@@ -302,7 +303,12 @@ impl QueryBinder<'_> {
                 .map(|condition| self.condition(condition, "CASE/WHEN"))
                 .collect::<Result<_>>()?,
         };
-        let operand = tests.pop_if(|_| operand.is_some()).map(Box::new);
+        // To find whether a CASE without an operand can be NULL, DataFusion visits each condition
+        // several times.
+        let operand = tests
+            .pop_if(|_| operand.is_some())
+            .or_else(|| tests.iter().any(has_nested_cases).then(|| lit(true)))
+            .map(Box::new);
         let results = self.exprs(branches.iter().map(|branch| &branch.result).chain(otherwise))?;
         let value = self.one_of("CASE", results, |mut results| {
             let otherwise = results.pop_if(|_| otherwise.is_some()).map(Box::new);
@@ -318,6 +324,11 @@ impl QueryBinder<'_> {
             TypedExpr { flavor: value.flavor.unmodified(), ..value }
         })
     }
+}
+
+fn has_nested_cases(condition: &Expr) -> bool {
+    let mut allowed = 0..2;
+    condition.has(|part| matches!(part, Expr::Case(_)) && allowed.next().is_none())
 }
 
 /// The type of the documents that a function such as `json_to_record` or `jsonb_to_record` takes.
