@@ -179,7 +179,9 @@ async fn sources_are_throttled_repaired_and_stopped() {
     assert_eq!(rows(&client, "SELECT id, temp FROM repaired").await, [["7", "hot"]]);
 
     // A source that must not skip messages stops and reports why.
-    let _ = client.batch_execute(&table("strict", ", on_error = 'stop'")).await;
+    // It starts paused, because a failure during its creation would fail the statement instead.
+    run(&client, &table("strict", ", on_error = 'stop', source_rate_limit = 0")).await;
+    run(&client, "ALTER TABLE strict SET source_rate_limit TO DEFAULT").await;
     until(
         &client,
         "SELECT count(*) FROM eddy_catalog.jobs WHERE name = 'strict' AND reason LIKE '%a record \

@@ -7,9 +7,10 @@ use eddyline_rpc::transport::{Socket, SocketFactory, SocketListener};
 use eddyline_rpc::{Hello, RpcServer, RpcTransport};
 use eddyline_types::{Epoch, Result};
 use std::collections::BTreeMap;
-use std::net::TcpListener;
+use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 const WAIT: Duration = Duration::from_secs(30);
@@ -19,9 +20,13 @@ struct TestRaftMember {
     _server: RpcServer,
 }
 
+/// Each call has a loopback address of its own, so no other socket takes a stopped member's port.
 fn free_addresses(count: usize) -> Vec<String> {
+    static CALLS: AtomicU8 = AtomicU8::new(1);
+    let host =
+        Ipv4Addr::new(127, 1, std::process::id() as u8, CALLS.fetch_add(1, Ordering::Relaxed));
     let sockets: Vec<TcpListener> =
-        (0..count).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
+        (0..count).map(|_| TcpListener::bind((host, 0)).unwrap()).collect();
     sockets.iter().map(|s| s.local_addr().unwrap().to_string()).collect()
 }
 
