@@ -24,6 +24,7 @@ mod fields;
 mod functions;
 mod index;
 mod infix;
+mod integers;
 mod limits;
 mod locking;
 mod memo;
@@ -250,6 +251,7 @@ fn tokenized(text: &str) -> Result<(Arc<TextPositions>, Vec<TokenWithSpan>)> {
         .into_iter()
         .filter(|t| !matches!(t.token, Token::Whitespace(_) | Token::EOF))
         .collect();
+    let tokens = integers::in_decimal(tokens, text, &positions)?;
     let tokens = conflict_target::with_targets_packed(text, &positions, tokens);
     let tokens = token_rewrites::rewritten(
         fields::with_stars_named(using::with_aliases_inside(token_rewrites::with_strings_joined(

@@ -389,6 +389,8 @@ impl TokenRewriter {
                     .refused("MATCH_CONDITION")
                     .with_hint("Write ASOF JOIN ... ON l.key = r.key AND l.ts >= r.ts."));
             }
+            ("insert" | "replace", ["overwrite", "into" | "table", ..])
+            | ("insert", ["overwrite", ..]) => return Err(site.refused("INSERT OVERWRITE")),
             ("", ["uescape", "", ..]) => return Err(site.refused("UESCAPE")),
             (_, ["u", "", "", ..]) if is_unicode_name(site.token, site.rest) => {
                 return Err(site.refused("an identifier with Unicode escapes"));
