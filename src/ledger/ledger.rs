@@ -123,7 +123,7 @@ impl MemoryLedger {
         if let Some(reader) = largest.filter(|reader| reader.bytes() > bytes) {
             let what =
                 format!("canceling the largest reader, which holds {} MiB", mib(reader.bytes()));
-            reader.revoke(self.out_of_memory(&what));
+            reader.revoke(self.out_of_memory(&what, &reader.name));
         }
     }
 
@@ -149,24 +149,26 @@ impl MemoryLedger {
         entries
     }
 
-    /// A sentence that names those who hold the most work memory.
-    pub fn largest_holders(&self) -> String {
+    /// A sentence for `viewer` about those who hold the most work memory. It names no other role.
+    pub fn largest_holders(&self, viewer: &OwnerName) -> String {
         let entries = self.entries();
         let largest = entries.iter().filter(|entry| entry.kind.is_work()).take(NAMED_HOLDERS);
         let named = largest.map(|LedgerEntry { kind, owner, bytes }| {
+            let is_other = owner.role.is_some() && owner.role != viewer.role;
+            let owner = if is_other { "another role".to_owned() } else { owner.to_string() };
             format!("; {} MiB as {} memory by {owner}", mib(*bytes), kind.name())
         });
         let (held, limit) = (mib(self.work_bytes()), mib(self.plan().work_bytes()));
         format!("Work holds {held} of {limit} MiB{}.", String::from_iter(named))
     }
 
-    pub(crate) fn out_of_memory(&self, what: &str) -> Error {
+    pub(crate) fn out_of_memory(&self, what: &str, viewer: &OwnerName) -> Error {
         Error::new(
             ErrorKind::Unavailable,
             SqlState::OUT_OF_MEMORY,
             format!("out of memory: {what}"),
         )
-        .with_detail(self.largest_holders())
+        .with_detail(self.largest_holders(viewer))
         .with_hint("See eddy_catalog.memory. Try again later, or raise memory_limit.")
     }
 }

@@ -107,6 +107,17 @@ impl MemoryOwner {
         Some((group.work.load(Ordering::Relaxed), group.work_limit(self.ledger().plan().limit())?))
     }
 
+    /// What its error 53200 says about the largest holders and about its group's limit.
+    pub fn memory_report(&self) -> String {
+        let holders = self.ledger().largest_holders(self.name());
+        match self.group_memory().zip(self.name().group.as_ref()) {
+            Some(((_, limit), group)) => {
+                format!("{holders} Resource group \"{group}\" may hold {} MiB.", mib(limit))
+            }
+            None => holders,
+        }
+    }
+
     /// An empty reservation.
     pub fn reservation(&self, kind: MemoryKind) -> MemoryReservation {
         MemoryReservation { owner: self.clone(), kind, bytes: 0 }
@@ -222,7 +233,7 @@ impl MemoryReservation {
         let (more, kind) = (mib(bytes - self.bytes), self.kind.name());
         let within = self.group_clause(bytes).unwrap_or_default();
         let what = format!("could not reserve {more} MiB of {kind} memory{within}");
-        self.owner.ledger().out_of_memory(&what)
+        self.owner.ledger().out_of_memory(&what, self.owner.name())
     }
 
     /// The end of an error message, if its resource group does not allow it `bytes`.

@@ -29,7 +29,7 @@ fn a_refusal_names_the_holders_and_changes_nothing() {
     let mut own = held(&ledger, "bob", MemoryKind::Query, 30);
     let error = own.resize(31 * MIB).unwrap_err();
     assert_eq!(error.sqlstate(), SqlState::OUT_OF_MEMORY);
-    let detail = "Work holds 100 of 100 MiB; 70 MiB as cursor memory by role ann; 30 MiB as query \
+    let detail = "Work holds 100 of 100 MiB; 70 MiB as cursor memory by another role; 30 MiB as query \
                   memory by role bob.";
     assert_eq!((error.detail(), own.bytes()), (Some(detail), 30 * MIB));
     held(&ledger, "dan", MemoryKind::Request, 0).resize(64 << 10).unwrap();

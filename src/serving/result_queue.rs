@@ -42,7 +42,7 @@ impl ResultSender {
         if error.sqlstate() != SqlState::OUT_OF_MEMORY {
             return error;
         }
-        let holders = self.owner.ledger().largest_holders();
+        let holders = self.owner.memory_report();
         let detail = error.detail().map_or(holders.clone(), |own| format!("{holders}\n{own}"));
         error.with_detail(detail)
     }

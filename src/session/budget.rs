@@ -205,7 +205,7 @@ impl MemoryCharge {
                 mib(own),
                 mib(all),
                 mib(total.limit),
-                self.account.0.owner.ledger().largest_holders()
+                self.account.0.owner.ledger().largest_holders(self.account.0.owner.name())
             ))
             .with_hint("Send less at a time, or raise memory_limit.")
     }
