@@ -209,7 +209,7 @@ fn is_deep(plan: &LogicalPlan) -> bool {
     walked.is_err() || weight > LIMIT
 }
 
-const SERIAL_BATCH_ROWS: usize = 512;
+pub(crate) const SERIAL_BATCH_ROWS: usize = 512;
 const RELEASE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// After a sort has run out of memory: switches to one partition and small batches, unless that was
@@ -223,8 +223,9 @@ fn fall_back_to_serial_sort(
 ) -> bool {
     let Some(Err(error)) = first else { return false };
     let DataFusionError::ResourcesExhausted(message) = error.find_root() else { return false };
-    let retries = message.lines().take(1).any(|line| line.contains("Sort"))
-        && state.config().batch_size() > SERIAL_BATCH_ROWS;
+    let retries =
+        message.lines().take(1).any(|line| line.contains("Sort") || line.contains("TopK"))
+            && state.config().batch_size() > SERIAL_BATCH_ROWS;
     if retries {
         *state.config_mut() =
             state.config().clone().with_target_partitions(1).with_batch_size(SERIAL_BATCH_ROWS);

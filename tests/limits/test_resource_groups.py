@@ -79,6 +79,16 @@ def test_a_group_spills_or_fails_within_its_memory(limited):
     ann.execute("ROLLBACK")
     last = f"SELECT n FROM ({wide} ORDER BY x OFFSET 39999) s WHERE x > ''"
     assert texts(ann, last) == limited.rows(last)
+    top = f"SELECT n, x FROM ({wide} ORDER BY x LIMIT 3 OFFSET 39000) s ORDER BY n"
+    assert texts(ann, top) == limited.rows(top)
+
+
+def test_a_group_in_debt_answers_small_queries(secured):
+    ann = grouped(secured, "cpu_percent = 1")
+    ann.execute("SET statement_timeout = '2s'")
+    large = "SELECT max(md5(repeat(n::text, 10000))) FROM generate_series(1, 1000000) n"
+    assert state(ann, large) == "57014"
+    assert texts(ann, "SELECT 1") == [("1",)]
 
 
 def cpu_seconds(server):

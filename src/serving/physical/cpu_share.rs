@@ -1,7 +1,7 @@
 //! Keeps a query within the CPU share of its resource group.
 //!
 //! DataFusion runs a plan in many tasks, so each operator charges the time of its polls, and pauses
-//! while the group is in debt.
+//! while the group is in debt. A query that has used little goes on.
 
 use super::Plan;
 use super::adapter::{AdapterExec, is_transparent};
@@ -16,11 +16,14 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use std::cell::Cell;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::ready;
 use std::time::Duration;
 
 /// The limit may be lifted meanwhile.
 const MAX_PAUSE: Duration = Duration::from_millis(100);
+/// What a query may use before it waits for its group, so that a health check is answered.
+const SMALL_QUERY_NANOS: u64 = 2_000_000;
 
 thread_local! {
     /// All that this thread has charged. A poll does not pay again for those that it contains.
@@ -28,13 +31,14 @@ thread_local! {
 }
 
 pub(super) fn limit_all(plan: Plan, group: &Arc<GroupShare>) -> Result<Plan> {
+    let used = Arc::new(AtomicU64::new(0));
     let limited = plan.map_up(|node| {
         if is_transparent(node.as_ref()) {
             return Ok(Transformed::no(node));
         }
-        let group = group.clone();
+        let (group, used) = (group.clone(), used.clone());
         let execute = move |node: &Plan, partition, context| {
-            Ok(limited(node.execute(partition, context)?, group.clone()))
+            Ok(limited(node.execute(partition, context)?, group.clone(), used.clone()))
         };
         Ok(Transformed::yes(AdapterExec::wrapping(node, Arc::new(execute))))
     });
@@ -44,10 +48,13 @@ pub(super) fn limit_all(plan: Plan, group: &Arc<GroupShare>) -> Result<Plan> {
 fn limited(
     mut rows: SendableRecordBatchStream,
     group: Arc<GroupShare>,
+    used: Arc<AtomicU64>,
 ) -> SendableRecordBatchStream {
     let (schema, mut pause): (_, Option<BoxFuture<'static, ()>>) = (rows.schema(), None);
     let rows = futures::stream::poll_fn(move |cx| {
-        while let Some(debt) = group.debt() {
+        while used.load(Ordering::Relaxed) > SMALL_QUERY_NANOS
+            && let Some(debt) = group.debt()
+        {
             ready!(
                 pause
                     .get_or_insert_with(|| clock::sleep(debt.min(MAX_PAUSE)).boxed())
@@ -58,7 +65,9 @@ fn limited(
         let (start, inner_before) = (clock::monotonic_nanos(), CHARGED_NANOS.get());
         let polled = rows.poll_next_unpin(cx);
         let elapsed = clock::monotonic_nanos() - start;
-        group.charge(elapsed.saturating_sub(CHARGED_NANOS.get() - inner_before));
+        let own = elapsed.saturating_sub(CHARGED_NANOS.get() - inner_before);
+        group.charge(own);
+        used.fetch_add(own, Ordering::Relaxed);
         CHARGED_NANOS.set(inner_before + elapsed);
         polled
     });

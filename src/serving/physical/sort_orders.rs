@@ -13,6 +13,7 @@
 
 use super::adapter::{AdapterExec, is_transparent};
 use super::{Plan, unnest};
+use crate::query::SERIAL_BATCH_ROWS;
 use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
 use datafusion::config::ConfigOptions;
@@ -56,7 +57,9 @@ impl PhysicalOptimizerRule for ProvenOrders {
         .plan;
         let plan =
             unnest::stream_all(plan)?.map_up(compute_volatile_keys)?.data.map_up(hide_claims)?.data;
-        Ok(place_exchanges(plan, config)?.map_up(place_sorts)?.data)
+        let plan = place_exchanges(plan, config)?.map_up(place_sorts)?.data;
+        let has_lacked_memory = config.execution.batch_size.get() == SERIAL_BATCH_ROWS;
+        Ok(if has_lacked_memory { plan.map_up(spill_top_n)?.data } else { plan })
     }
 
     fn name(&self) -> &str {
@@ -247,6 +250,15 @@ fn sorted(input: Plan, required: Vec<PhysicalSortRequirement>, fetch: Option<usi
     } else {
         parts
     }
+}
+
+/// A top-N keeps its rows in memory, and a whole sort can spill.
+fn spill_top_n(node: Plan) -> Result<Transformed<Plan>> {
+    let sort = node.downcast_ref::<SortExec>();
+    let Some((sort, fetch)) = sort.zip(node.fetch()) else { return Ok(Transformed::no(node)) };
+    let whole = SortExec::new(sort.expr().clone(), sort.input().clone())
+        .with_preserve_partitioning(sort.preserve_partitioning());
+    Ok(Transformed::yes(Arc::new(LocalLimitExec::new(Arc::new(whole), fetch))))
 }
 
 fn place_sorts(node: Plan) -> Result<Transformed<Plan>> {
