@@ -25,6 +25,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// How long a task may run before it yields to other tasks of its arbiter.
 const TIME_SLICE_NANOS: u64 = 1_000_000;
+const LONG_SLICE_NANOS: u64 = 10_000_000;
 /// A shard pauses no longer for its group at a time, so that barriers keep passing.
 const MAX_GROUP_PAUSE: std::time::Duration = std::time::Duration::from_millis(100);
 /// An epoch with more input takes an operator several milliseconds to close, and more state as long
@@ -138,7 +139,12 @@ impl ShardContext {
         let now = clock::monotonic_nanos();
         if now - self.slice_started > TIME_SLICE_NANOS {
             self.pause_for_group().await;
-            yield_once().await;
+            if now - self.slice_started > LONG_SLICE_NANOS {
+                // Lets timers fire, which would otherwise wait for some 60 slices.
+                tokio::task::yield_now().await;
+            } else {
+                yield_once().await;
+            }
             self.slice_started = clock::monotonic_nanos();
             self.yielded_nanos += self.slice_started - now;
         }
@@ -451,13 +457,11 @@ impl OperatorChain {
                     {
                         expansion.note_output(chunk.size_bytes(), chunk.num_rows(), slot.is_join);
                     }
+                    // One chunk may take many steps whose output never fills a message.
+                    ctx.yield_if_due().await;
                     if level + 1 == self.levels.len() {
                         emit(chunk, ctx).await?;
                     } else {
-                        // One chunk may become millions of rows that never leave the chain.
-                        if self.levels[level].expands {
-                            ctx.yield_if_due().await;
-                        }
                         level += 1;
                         self.enter(level, 0, chunk, ctx)?;
                     }

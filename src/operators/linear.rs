@@ -25,11 +25,13 @@ pub(super) fn unexpected_state(rows: &StateRows) -> Error {
     Error::internal(format!("table {} was loaded for an operator without state", rows.table))
 }
 
-/// Keeps rows whose predicate is true.
+/// Keeps rows whose predicate is true. A chunk whose values are large takes several steps.
 pub struct FilterOperator {
     predicate: CompiledExpr,
     text: String,
     checks_only_puts: bool,
+    splitter: BatchSplitter,
+    /// Input rows that are not checked yet.
     pending: Option<Chunk>,
 }
 
@@ -40,6 +42,7 @@ impl FilterOperator {
             predicate: CompiledExpr::compile(&predicate.bytes, input)?,
             text: predicate.text.clone(),
             checks_only_puts: false,
+            splitter: BatchSplitter::default(),
             pending: None,
         })
     }
@@ -85,13 +88,27 @@ impl FilterOperator {
 }
 
 impl Operator for FilterOperator {
-    fn push(&mut self, _port: usize, chunk: Chunk, cx: &mut OpContext) -> Result<()> {
-        self.pending = Some(self.apply(chunk, cx)?);
+    fn push(&mut self, _port: usize, chunk: Chunk, _cx: &mut OpContext) -> Result<()> {
+        self.pending = Some(chunk);
         Ok(())
     }
 
-    fn step(&mut self, _cx: &mut OpContext) -> Result<OperatorStep> {
-        Ok(emit_pending(&mut self.pending))
+    fn step(&mut self, cx: &mut OpContext) -> Result<OperatorStep> {
+        let Some(chunk) = self.pending.take().filter(|chunk| !chunk.is_empty()) else {
+            return Ok(OperatorStep::Done);
+        };
+        let available = chunk.num_rows();
+        let mut splitter = std::mem::take(&mut self.splitter);
+        let (rows, passed) = splitter.next(available, |rows| {
+            self.apply(if rows == available { chunk.clone() } else { chunk.slice(0, rows) }, cx)
+        })?;
+        self.splitter = splitter;
+        self.pending = (rows < available).then(|| chunk.slice(rows, available - rows));
+        Ok(match (passed.is_empty(), &self.pending) {
+            (false, _) => OperatorStep::Emit(passed),
+            (true, Some(_)) => OperatorStep::Again,
+            (true, None) => OperatorStep::Done,
+        })
     }
 
     fn supply(&mut self, rows: StateRows, _cx: &mut OpContext) -> Result<()> {

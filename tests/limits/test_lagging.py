@@ -91,6 +91,19 @@ def test_writers_do_not_wait_for_the_view_of_another_role(secured, ann):
     assert noticed(ann, "SELECT x FROM v WHERE id = 3") == ([("30",)], [])
 
 
+@pytest.mark.parametrize("form", ["SELECT @ FROM t", "SELECT id FROM t WHERE @ = ''"])
+def test_a_view_with_a_slow_expression_falls_behind(server, form):
+    query = form.replace("@", "md5(repeat(s, 1000000))")
+    server.run(
+        "CREATE TABLE t (id int PRIMARY KEY, s text)",
+        f"CREATE MATERIALIZED VIEW v WITH (may_lag = true) AS {query}",
+        "SET statement_timeout = '30s'",
+        "INSERT INTO t SELECT n, 'abcdefgh' FROM generate_series(1, 20000) n",
+    )
+    assert status(server) == "lagging"
+    server.run("DROP MATERIALIZED VIEW v")
+
+
 def test_the_option_decides_whether_writers_wait(secured, ann):
     create = "CREATE OR REPLACE MATERIALIZED VIEW {} AS SELECT id, k, slow(x) x FROM t"
     assert state(ann, create.format("w WITH (may_lag = false)")) == "42501"

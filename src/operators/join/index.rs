@@ -60,8 +60,12 @@ impl SideOperators {
         for operator in &mut self.operators {
             for input in std::mem::take(&mut parts) {
                 operator.push(0, input, cx)?;
-                while let OperatorStep::Emit(output) = operator.step(cx)? {
-                    parts.push(output);
+                loop {
+                    match operator.step(cx)? {
+                        OperatorStep::Emit(output) => parts.push(output),
+                        OperatorStep::Again => {}
+                        OperatorStep::Done | OperatorStep::Need(_) => break,
+                    }
                 }
             }
         }
