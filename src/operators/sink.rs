@@ -11,12 +11,12 @@ use crate::state::write::StateTable;
 use crate::time::derive::CompiledBound;
 use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows};
 use arrow::array::{ArrayRef, AsArray, Int16Array, Int64Array, UInt32Array, new_null_array};
-use arrow::compute;
 use arrow::datatypes::{Int64Type, SchemaRef};
 use eddyline_protocol::error_record::MAX_RECORDS_PER_EPOCH;
 use eddyline_protocol::plan::{SinkLog, SinkMode, change};
 use eddyline_protocol::table::KeyColumn;
 use eddyline_protocol::{Barrier, BarrierKind, ErrorRecord, TableDesc, TableWrite};
+use eddyline_types::chunk::take_rows;
 use eddyline_types::sql_types::NUMERIC;
 use eddyline_types::{Chunk, Epoch, Error, Result};
 use std::collections::{BTreeMap, VecDeque};
@@ -234,8 +234,7 @@ impl SinkLogWriter {
     ) -> Result<()> {
         for (picks, changes) in picks.chunks(WRITE_BATCH_ROWS).zip(changes.chunks(WRITE_BATCH_ROWS))
         {
-            let taken =
-                compute::take_record_batch(rows.batch(), &UInt32Array::from(picks.to_vec()))?;
+            let taken = take_rows(rows.batch(), &UInt32Array::from(picks.to_vec()))?;
             self.append(taken.columns(), changes.to_vec(), cx)?;
         }
         Ok(())

@@ -104,8 +104,7 @@ impl Chunk {
 
     /// The same weights over other columns of the same length.
     pub fn with_columns(&self, schema: SchemaRef, columns: Vec<ArrayRef>) -> Result<Self> {
-        let options = RecordBatchOptions::new().with_row_count(Some(self.num_rows()));
-        let batch = RecordBatch::try_new_with_options(schema, columns, &options)?;
+        let batch = batch_of(schema, columns, self.num_rows())?;
         Ok(Chunk { batch, weights: self.weights.clone() })
     }
 
@@ -132,7 +131,7 @@ impl Chunk {
 
     /// The rows at the given positions, in that order.
     pub fn take(&self, rows: &UInt32Array) -> Result<Self> {
-        let batch = compute::take_record_batch(&self.batch, rows)?;
+        let batch = take_rows(&self.batch, rows)?;
         let weights = match &self.weights {
             Some(w) => Some(
                 compute::take(w, rows, None)?
@@ -188,6 +187,20 @@ impl Chunk {
         };
         Ok(Chunk { batch, weights })
     }
+}
+
+/// The rows at these positions. Unlike Arrow's kernel, it accepts a batch without columns.
+pub fn take_rows(batch: &RecordBatch, rows: &UInt32Array) -> Result<RecordBatch> {
+    if batch.num_columns() > 0 {
+        return Ok(compute::take_record_batch(batch, rows)?);
+    }
+    batch_of(batch.schema(), Vec::new(), rows.len())
+}
+
+/// A batch that may have no columns.
+pub fn batch_of(schema: SchemaRef, columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
+    let options = RecordBatchOptions::new().with_row_count(Some(rows));
+    Ok(RecordBatch::try_new_with_options(schema, columns, &options)?)
 }
 
 /// Bytes of memory that a batch's own rows take: a slice counts what it shows, not the buffers that

@@ -9,10 +9,11 @@ use crate::state::write::StateTable;
 use arrow::array::{
     Array, ArrayRef, AsArray, BinaryArray, BooleanArray, Int32Array, RecordBatch, UInt32Array,
 };
-use arrow::compute::{filter_record_batch, take_record_batch};
+use arrow::compute::filter_record_batch;
 use arrow::datatypes::SchemaRef;
 use eddyline_protocol::table::KeyColumn;
 use eddyline_protocol::{TableDesc, TableWrite};
+use eddyline_types::chunk::take_rows;
 use eddyline_types::{Chunk, Error, Result, TableId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -106,7 +107,7 @@ impl StreamedTable {
         let rows = UInt32Array::from_iter_values(
             net.order.iter().filter(|left| left.weight < 0).map(|left| left.row),
         );
-        Ok(take_record_batch(net.rows.batch(), &rows)?)
+        take_rows(net.rows.batch(), &rows)
     }
 
     /// Those rows of the table that were streamed before the epoch.

@@ -11,6 +11,7 @@ use arrow::array::{Array, BinaryArray, BooleanArray, UInt32Array};
 use arrow::compute;
 use eddyline_protocol::TableWrite;
 use eddyline_protocol::{Barrier, BarrierKind, TableDesc};
+use eddyline_types::chunk::take_rows;
 use eddyline_types::{Chunk, Error, Result};
 
 /// Buffered rows that trigger consolidation within an epoch, so that memory is proportional to the
@@ -46,7 +47,7 @@ impl KeyedMaterializer {
     fn consolidate(&mut self) -> Result<()> {
         let net = self.net()?;
         let picks = UInt32Array::from_iter_values(net.order.iter().map(|l| l.row));
-        let batch = compute::take_record_batch(net.rows.batch(), &picks)?;
+        let batch = take_rows(net.rows.batch(), &picks)?;
         let chunk = Chunk::compacted(batch, net.order.iter().map(|l| l.weight).collect())?;
         self.epoch_rows = chunk.num_rows();
         // Back off if consolidation removed few rows.
@@ -89,7 +90,7 @@ impl KeyedMaterializer {
             .downcast_ref::<BinaryArray>()
             .expect("take keeps the type")
             .clone();
-        let batch = compute::take_record_batch(rows.batch(), &picks)?;
+        let batch = take_rows(rows.batch(), &picks)?;
         let batch = self.table.batch(batch.columns().to_vec(), picks.len())?;
         let tombstones = deleted.contains(&true).then(|| BooleanArray::from(deleted));
         Ok(Some(TableWrite { table: self.table.desc.id, keys, rows: batch, tombstones }))

@@ -17,11 +17,12 @@ mod window;
 
 use crate::time::expiry::ExpiryRule;
 use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows, row_errors};
-use arrow::array::{ArrayRef, Int64Array, RecordBatch};
+use arrow::array::{ArrayRef, Int64Array};
 use arrow::compute::cast;
 use arrow::datatypes::SchemaRef;
 use eddyline_protocol::plan::{AsOfNode, GroupAggNode, RankFunction, TopNNode, WindowNode};
 use eddyline_protocol::{Barrier, BarrierKind, TableDesc};
+use eddyline_types::chunk::batch_of;
 use eddyline_types::{Chunk, Error, Result, TableId};
 use rows::{PartitionChange, SortedPartitions};
 use std::collections::VecDeque;
@@ -255,7 +256,7 @@ impl OrderedOperator {
                         .chain(deltas.columns()?)
                         .collect();
                     self.output.push_back(Chunk::new(
-                        RecordBatch::try_new(self.schema.clone(), columns)?,
+                        batch_of(self.schema.clone(), columns, deltas.slots.len())?,
                         deltas.weights.into(),
                     )?);
                 }
@@ -275,7 +276,7 @@ impl OrderedOperator {
             {
                 columns.push(cast(&column.slice(start, len), field.data_type())?);
             }
-            let batch = RecordBatch::try_new(self.schema.clone(), columns)?;
+            let batch = batch_of(self.schema.clone(), columns, len)?;
             self.output.push_back(Chunk::new(batch, weights[start..start + len].to_vec().into())?);
         }
         Ok(())

@@ -14,6 +14,7 @@ use arrow::compute;
 use arrow::datatypes::{DataType, Schema, SchemaRef};
 use eddyline_protocol::plan::OrderedRows;
 use eddyline_protocol::{TableDesc, TableWrite};
+use eddyline_types::chunk::take_rows;
 use eddyline_types::key::{key_order, sorted};
 use eddyline_types::{Chunk, Error, KeyField, Result, TableKeyCodec};
 use std::ops::Range;
@@ -359,7 +360,7 @@ impl SortedPartitions {
             }
         }
         let picks = UInt32Array::from_iter_values(fresh.iter().map(|(i, ..)| order[*i].row));
-        let added = compute::take_record_batch(rows.batch(), &picks)?;
+        let added = take_rows(rows.batch(), &picks)?;
         let fresh_keys = BinaryArray::from_iter_values(
             fresh.iter().map(|(i, ..)| keys.value(order[*i].row as usize)),
         );

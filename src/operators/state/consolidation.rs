@@ -2,10 +2,11 @@
 //! rows whose weight is zero.
 
 use super::write::StateTable;
-use arrow::array::{BinaryArray, UInt32Array};
+use arrow::array::{ArrayRef, BinaryArray, UInt32Array, new_null_array};
 use arrow::compute;
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{DataType, SchemaRef};
 use arrow_row::{RowConverter, SortField};
+use eddyline_types::chunk::take_rows;
 use eddyline_types::key::key_order;
 use eddyline_types::{Chunk, Error, Result};
 use std::collections::BTreeMap;
@@ -63,7 +64,7 @@ impl ConsolidatedChunk {
             return Ok(true);
         }
         let net = Self::of(table, schema, std::mem::take(chunks))?;
-        let rows = compute::take_record_batch(
+        let rows = take_rows(
             net.rows.batch(),
             &net.order.iter().map(|left| left.row).collect::<UInt32Array>(),
         )?;
@@ -80,17 +81,17 @@ impl ConsolidatedChunk {
 /// Sums the weights of equal rows within each key, and drops zero sums.
 fn sum_equal_rows(rows: &Chunk, order: &[ConsolidatedRow]) -> Result<Vec<ConsolidatedRow>> {
     let shared = |i: usize| order[i].repeats || order.get(i + 1).is_some_and(|next| next.repeats);
-    let members: Vec<u32> = (0..order.len()).filter(|i| shared(*i)).map(|i| order[i].row).collect();
-    let fields = rows
-        .batch()
-        .schema()
-        .fields()
-        .iter()
-        .map(|f| SortField::new(f.data_type().clone()))
-        .collect();
-    let converter = RowConverter::new(fields)?;
-    let taken = compute::take_record_batch(rows.batch(), &UInt32Array::from(members))?;
-    let bytes = converter.convert_columns(taken.columns())?;
+    let members: UInt32Array =
+        (0..order.len()).filter(|i| shared(*i)).map(|i| order[i].row).collect();
+    let taken = |column: &ArrayRef| compute::take(column, &members, None);
+    let mut columns: Vec<ArrayRef> =
+        rows.batch().columns().iter().map(taken).collect::<Result<_, _>>()?;
+    if columns.is_empty() {
+        // Arrow's encoder counts rows by their columns.
+        columns.push(new_null_array(&DataType::Boolean, members.len()));
+    }
+    let fields = columns.iter().map(|column| SortField::new(column.data_type().clone()));
+    let bytes = RowConverter::new(fields.collect())?.convert_columns(&columns)?;
     let mut kept: Vec<ConsolidatedRow> = Vec::with_capacity(order.len());
     let mut next = 0;
     for group in order.chunk_by(|_, b| b.repeats) {

@@ -3,9 +3,9 @@
 use arrow::array::{
     ArrayRef, BinaryArray, BooleanArray, RecordBatch, RecordBatchOptions, UInt32Array,
 };
-use arrow::compute;
 use eddyline_protocol::TableDesc;
 use eddyline_protocol::TableWrite;
+use eddyline_types::chunk::take_rows;
 use eddyline_types::key::{KeyOrder, key_order, take_keys};
 use eddyline_types::{Error, Result, TableKeyCodec};
 
@@ -53,7 +53,7 @@ impl StateTable {
         let keys = self.keys(&columns, rows)?;
         let order = UInt32Array::from(self.distinct_keys(key_order(&keys), deleted)?);
         let keys = take_keys(&keys, &order)?;
-        let batch = compute::take_record_batch(&self.batch(columns, rows)?, &order)?;
+        let batch = take_rows(&self.batch(columns, rows)?, &order)?;
         let tombstones = order.values().iter().any(|i| deleted[*i as usize]).then(|| {
             BooleanArray::from_iter(order.values().iter().map(|i| Some(deleted[*i as usize])))
         });

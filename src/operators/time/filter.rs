@@ -12,13 +12,14 @@ use crate::state::arena::split_weights;
 use crate::state::write::StateTable;
 use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows, row_errors};
 use arrow::array::{Array, AsArray, BinaryArray, BooleanArray, Int64Array, UInt32Array};
-use arrow::compute::{is_not_null, take_record_batch};
+use arrow::compute::is_not_null;
 use arrow::datatypes::{DataType, SchemaRef};
 use eddyline_expr::time_frames::times;
 use eddyline_expr::{CompiledExpr, RowError, pg_types};
 use eddyline_protocol::plan::{DynamicFilterNode, FilterBound};
 use eddyline_protocol::watermark::{ENDED, UNKNOWN, WatermarkHolder};
 use eddyline_protocol::{Barrier, BarrierKind, ErrorRecord, TableDesc};
+use eddyline_types::chunk::take_rows;
 use eddyline_types::{Chunk, Error, ObjectId, Result, TableId, VNode};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -325,7 +326,7 @@ impl DynamicFilter {
         for piece in emitted.chunks(OUTPUT_ROWS) {
             let (picks, weights): (Vec<u32>, Vec<i64>) = piece.iter().copied().unzip();
             self.output.push_back(Chunk::compacted(
-                take_record_batch(net.rows.batch(), &UInt32Array::from(picks))?,
+                take_rows(net.rows.batch(), &UInt32Array::from(picks))?,
                 weights,
             )?);
         }

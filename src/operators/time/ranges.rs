@@ -11,10 +11,11 @@ use arrow::array::{
     Array, ArrayRef, BinaryArray, BinaryBuilder, Int64Array, RecordBatch, UInt32Array,
     new_null_array,
 };
-use arrow::compute::{take, take_record_batch};
+use arrow::compute::take;
 use arrow::datatypes::SchemaRef;
 use eddyline_protocol::plan::DynamicFilterNode;
 use eddyline_protocol::{TableDesc, TableWrite};
+use eddyline_types::chunk::{batch_of, take_rows};
 use eddyline_types::key::{key_order, sorted};
 use eddyline_types::{Chunk, Error, KeyCodec, KeyField, Result, VNode, vnode};
 use std::collections::BTreeMap;
@@ -170,10 +171,7 @@ impl RangeRows {
         let keys = BinaryArray::from_iter_values(picks.iter().map(|row| keys.value(*row as usize)));
         Ok(NetChanges {
             keys,
-            rows: Chunk::compacted(
-                take_record_batch(all.batch(), &UInt32Array::from(picks))?,
-                weights,
-            )?,
+            rows: Chunk::compacted(take_rows(all.batch(), &UInt32Array::from(picks))?, weights)?,
         })
     }
 
@@ -200,7 +198,7 @@ impl RangeRows {
 
     /// Cached rows, with their weights times a sign.
     pub fn chunk(&self, rows: &[u32], sign: i64) -> Result<Chunk> {
-        let batch = RecordBatch::try_new(self.schema.clone(), self.arena.gather_all(rows)?)?;
+        let batch = batch_of(self.schema.clone(), self.arena.gather_all(rows)?, rows.len())?;
         Chunk::compacted(batch, rows.iter().map(|row| sign * self.arena.weight(*row)).collect())
     }
 

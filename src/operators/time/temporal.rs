@@ -14,7 +14,7 @@ use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows, row_erro
 use arrow::array::{
     Array, ArrayRef, BinaryArray, Int64Array, RecordBatch, RecordBatchOptions, UInt32Array,
 };
-use arrow::compute::{concat_batches, take, take_record_batch};
+use arrow::compute::{concat_batches, take};
 use arrow::datatypes::SchemaRef;
 use eddyline_expr::memory;
 use eddyline_expr::time_frames::integers;
@@ -22,6 +22,7 @@ use eddyline_protocol::BarrierKind;
 use eddyline_protocol::plan::TemporalJoinNode;
 use eddyline_protocol::table::KeyColumn;
 use eddyline_protocol::{Barrier, TableDesc};
+use eddyline_types::chunk::take_rows;
 use eddyline_types::key::sorted;
 use eddyline_types::{Chunk, Error, Result, TableId};
 use std::collections::{BTreeSet, HashMap, VecDeque};
@@ -280,7 +281,7 @@ impl TemporalJoin {
                     .filter(|row| oldest_gone.is_some_and(|oldest| copy(row) >= *oldest)),
             );
         }
-        let gone = take_record_batch(stored, &UInt32Array::from(gone))?;
+        let gone = take_rows(stored, &UInt32Array::from(gone))?;
         cx.writes
             .extend(emitted.table.write(gone.columns().to_vec(), &vec![true; gone.num_rows()])?);
         self.emit(gone.columns()[width + NUMBERS..].to_vec(), vec![-1; gone.num_rows()])
@@ -342,7 +343,7 @@ impl Operator for TemporalJoin {
         )?;
         let (gone, new): (Vec<_>, Vec<_>) = order.into_iter().partition(|left| left.weight < 0);
         for piece in gone.chunks(OUTPUT_ROWS).chain(new.chunks(OUTPUT_ROWS)) {
-            let batch = take_record_batch(
+            let batch = take_rows(
                 rows.batch(),
                 &UInt32Array::from_iter_values(piece.iter().map(|left| left.row)),
             )?;

@@ -388,9 +388,9 @@ fn top_plan(
 /// Drops an unused rank, so that rows whose rank shifts emit no change.
 pub(super) fn without_rank(plan: &mut StreamPlan, is_read: impl Fn(usize) -> bool) {
     let top = match &mut plan.op {
-        StreamOp::Top(top) => Some((top, plan.schema.len() - 1)),
+        StreamOp::Top(top) if top.numbered => Some((top, plan.schema.len() - 1)),
         StreamOp::Select { columns } => match &mut plan.inputs[0] {
-            StreamPlan { op: StreamOp::Top(top), schema, .. } => {
+            StreamPlan { op: StreamOp::Top(top), schema, .. } if top.numbered => {
                 let rank = schema.len() - 1;
                 columns.iter().position(|c| *c == rank).map(|at| (top, at))
             }
@@ -399,7 +399,6 @@ pub(super) fn without_rank(plan: &mut StreamPlan, is_read: impl Fn(usize) -> boo
         _ => None,
     };
     if let Some((top, at)) = top
-        && top.numbered
         && !is_read(at)
     {
         top.numbered = false;
