@@ -51,11 +51,12 @@ impl QueryBinder<'_> {
                 self.populated(args.remove(0), json)?
             }
             ("format_type", [oid, _]) => {
-                let (oid, modifier) =
-                    (self.convert(oid.clone(), &DataType::Int64)?, args.remove(1));
-                let stock = self.registered(name, vec![oid.clone(), modifier.clone()])?;
-                self.registered("eddy_type_name", vec![oid, modifier])
-                    .and_then(|own| self.choice("coalesce", vec![own, stock]))?
+                let operands = vec![self.convert(oid.clone(), &DataType::Int64)?, args.remove(1)];
+                self.evaluating_once(operands, |this, operands| {
+                    let stock = this.registered(name, operands.clone())?;
+                    let own = this.registered("eddy_type_name", operands)?;
+                    this.choice("coalesce", vec![own, stock])
+                })?
             }
             ("openai_embedding", [_, _]) => self.embedding(args.remove(0), args.remove(0))?,
             ("openai_chat", [_, _] | [_, _, _]) => self.chat(take(args))?,
