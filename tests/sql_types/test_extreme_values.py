@@ -58,8 +58,10 @@ def test_functions(postgres, server):
 
 
 @pytest.mark.full
-def test_a_like_pattern_that_is_too_long(server):
-    assert server.refusal("SELECT 'abc' LIKE repeat('%a', 20000)")[0] == "54000"
+def test_a_long_like_pattern(server):
+    query = "SELECT repeat('ba', n) LIKE repeat('%a', 20000) FROM unnest(ARRAY[19999, 20000]) n"
+    assert server.rows(query) == [("f",), ("t",)]
+    assert server.refusal("SELECT 'abc' LIKE repeat('%a_', 20000)")[0] == "54000"
 
 
 @pytest.mark.cluster_sample
