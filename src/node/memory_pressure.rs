@@ -19,6 +19,8 @@ const SHORT_INTERVAL: Duration = Duration::from_millis(50);
 const SHORTEST_INTERVAL: Duration = Duration::from_millis(10);
 /// The allocator takes this long to return what was freed.
 const RELEASE_TIME: Duration = Duration::from_millis(600);
+/// The block cache fills within moments, and would be full again at the next burst.
+const REGROW_AFTER: Duration = Duration::from_secs(30);
 /// No reader is cancelled below this. The process needs most of a smaller limit for itself.
 const MIN_CANCEL_BYTES: usize = 256 << 20;
 
@@ -32,7 +34,7 @@ pub(super) async fn watch(store: Store, meta: MetaHandle) {
         [MemoryKind::BlockCache, MemoryKind::SharedBuffer].map(|kind| owner.reservation(kind));
     let (least_cache, most_cache) = plan.block_cache_bytes();
     let mut series = LedgerSeries::default();
-    let mut exceeded_since = None;
+    let (mut exceeded_since, mut shrunk_at) = (None, None);
     loop {
         cached.record(store.cached_bytes());
         buffered.record(store.buffered_bytes());
@@ -48,10 +50,14 @@ pub(super) async fn watch(store: Store, meta: MetaHandle) {
             ledger.pressure.purge();
             used = used_bytes(plan);
         }
-        if used > plan.limit() {
-            ledger.evict(used - plan.limit());
+        let ceiling = if is_near { plan.pressure_bytes() } else { plan.limit() };
+        if used > ceiling {
+            ledger.evict(used - ceiling);
             store.resize_block_cache(least_cache);
-        } else if used + 2 * most_cache < plan.limit() {
+            shrunk_at = Some(clock::now());
+        } else if used + 2 * most_cache < plan.limit()
+            && shrunk_at.is_none_or(|at| at.elapsed() >= REGROW_AFTER)
+        {
             store.resize_block_cache(most_cache);
         }
         if used <= plan.limit().max(MIN_CANCEL_BYTES) {
