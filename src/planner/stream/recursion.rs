@@ -6,7 +6,7 @@ use super::plan::{HashJoinOp, RowDistribution, StreamOp, StreamPlan, column_expr
 use arrow::datatypes::{DataType, Field};
 use datafusion::common::Column;
 use datafusion::common::tree_node::Transformed;
-use datafusion::logical_expr::{Expr as Logical, RecursiveQuery};
+use datafusion::logical_expr::{Expr as Logical, JoinType, LogicalPlan, RecursiveQuery};
 use eddyline_expr::encode::{column_name, decode, encode_positional};
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::walk::WalkTree;
@@ -35,7 +35,20 @@ impl StreamPlanner<'_> {
     pub(super) fn recursion(&mut self, query: &RecursiveQuery) -> Result<StreamPlan> {
         let width = query.static_term.schema().fields().len();
         let first = self.lower(&query.static_term, false)?.select((0..width).collect());
-        let term = self.lower(&query.recursive_term, false)?.select((0..width).collect());
+        let term = match has_no_rows(&query.recursive_term) {
+            false => self.lower(&query.recursive_term, false)?,
+            true if !query.is_distinct => return Ok(first),
+            // Under UNION, a term that repeats the result adds nothing either.
+            true => StreamPlan {
+                op: StreamOp::Recursive { name: query.name.clone() },
+                inputs: Vec::new(),
+                schema: first.schema.clone(),
+                key: None,
+                append_only: first.append_only,
+                dist: RowDistribution::Single,
+            },
+        };
+        let term = term.select((0..width).collect());
         let types = |plan: &StreamPlan| {
             plan.schema.iter().map(|f| f.data_type().clone()).collect::<Vec<_>>()
         };
@@ -69,6 +82,20 @@ impl StreamPlanner<'_> {
             schema,
             dist: RowDistribution::Single,
         })
+    }
+}
+
+/// Whether the optimizer has found a condition that is never true.
+fn has_no_rows(plan: &LogicalPlan) -> bool {
+    match plan {
+        LogicalPlan::EmptyRelation(empty) => !empty.produce_one_row,
+        LogicalPlan::Projection(_) | LogicalPlan::Filter(_) | LogicalPlan::SubqueryAlias(_) => {
+            has_no_rows(plan.inputs()[0])
+        }
+        LogicalPlan::Join(join) if join.join_type == JoinType::Inner => {
+            has_no_rows(&join.left) || has_no_rows(&join.right)
+        }
+        _ => false,
     }
 }
 
