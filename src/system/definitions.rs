@@ -146,8 +146,10 @@ pub(super) fn functions(
         ("eddy_regclass", |call| call.class_name().map(text)),
         ("obj_description", |call| call.description().map(text)),
         ("col_description", |call| call.column_description().map(text)),
-        ("eddy_type_name", |call| {
-            super::types::name(call.catalog, call.number(0)?, call.number(1), call.path).map(text)
+        ("format_type", |call| {
+            let (oid, modifier) = (number(call.arguments.first())?, number(call.arguments.get(1)));
+            let own = super::types::name(call.catalog, call.number(0)?, call.number(1), call.path);
+            Some(text(own.unwrap_or_else(|| super::format_type::format_type(oid, modifier))))
         }),
     ];
     let function = |name: &str, data_type: DataType, answer: Answer| {

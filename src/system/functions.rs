@@ -1,6 +1,5 @@
 //! The functions of Postgres that psql, drivers and tools call.
 
-use super::format_type::format_type;
 use super::{SystemTableContext, postgres, privileges, routines};
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{DataType, Int64Type};
@@ -205,9 +204,6 @@ pub(super) fn stateless() -> Vec<ScalarUDF> {
     for name in ["pg_tablespace_size", "pg_stat_get_numscans"] {
         all.push(function(name, DataType::Int64, |_| Some(ScalarValue::Int64(Some(0)))));
     }
-    all.push(function("format_type", DataType::Utf8, |row| {
-        text(format_type(number(row.first())?, number(row.get(1))))
-    }));
     all.push(fallible("pg_size_pretty", DataType::Utf8, |row| {
         Ok(string(row.first()).map(|bytes| pretty_size(&bytes)).transpose()?.and_then(text))
     }));

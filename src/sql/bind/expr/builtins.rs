@@ -51,12 +51,8 @@ impl QueryBinder<'_> {
                 self.populated(args.remove(0), json)?
             }
             ("format_type", [oid, _]) => {
-                let operands = vec![self.convert(oid.clone(), &DataType::Int64)?, args.remove(1)];
-                self.evaluating_once(operands, |this, operands| {
-                    let stock = this.registered(name, operands.clone())?;
-                    let own = this.registered("eddy_type_name", operands)?;
-                    this.choice("coalesce", vec![own, stock])
-                })?
+                let oid = self.convert(oid.clone(), &DataType::Int64)?;
+                self.registered(name, vec![oid, args.remove(1)])?
             }
             ("openai_embedding", [_, _]) => self.embedding(args.remove(0), args.remove(0))?,
             ("openai_chat", [_, _] | [_, _, _]) => self.chat(take(args))?,
