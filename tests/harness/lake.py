@@ -12,7 +12,7 @@ from pyiceberg.table import StaticTable
 
 from environments import python_environment
 from harness.processes import at_scope_exit, spawn
-from harness.programs import maven_jar, require
+from harness.programs import conda_environment, maven_jar
 
 
 def iceberg(**options):
@@ -112,7 +112,8 @@ class Spark:
     """With the Hadoop catalog of a folder as its default."""
 
     def __init__(self, warehouse):
-        require("java")
+        # This Spark does not run on a later Java.
+        java = conda_environment("openjdk=21") / "lib/jvm"
         home = python_environment("spark")
         jar = maven_jar(
             "org.apache.iceberg", "iceberg-spark-runtime-4.1_2.13", "1.12.0"
@@ -124,7 +125,7 @@ class Spark:
             jar,
             warehouse,
         ]
-        variables = os.environ | {"SPARK_LOCAL_IP": "127.0.0.1"}
+        variables = os.environ | {"SPARK_LOCAL_IP": "127.0.0.1", "JAVA_HOME": str(java)}
         self.process = spawn(
             command,
             stdin=subprocess.PIPE,

@@ -31,6 +31,11 @@ def program_folder(variable, program, *packages):
         return Path(found).resolve().parent
     if not shutil.which("micromamba"):
         unavailable(f"neither {program} nor micromamba is installed")
+    return conda_environment(*packages) / "bin"
+
+
+def conda_environment(*packages):
+    """The folder with these packages of conda-forge."""
     # Not in the target directory, which the user that runs PostgreSQL may be unable to read.
     home = Path(tempfile.gettempdir()) / f"eddyline-test-{'+'.join(packages)}"
     try:
@@ -54,7 +59,7 @@ def program_folder(variable, program, *packages):
         )
     except InstallError as error:
         unavailable(str(error))
-    return home / "bin"
+    return home
 
 
 def debian_files(name, *packages):

@@ -217,14 +217,9 @@ async fn slow_planning_blocks_no_other_session_and_times_out() {
          '1s'",
     )
     .await;
-    let chain = |n: usize| {
-        (1..n).map(|i| format!(" JOIN t t{i} ON t{i}.id = t{}.id", i - 1)).collect::<String>()
-    };
-    let items =
-        |n: usize| Vec::from_iter((0..4 * n).map(|i| format!("t{}.id + {i} AS c{i}", i / 4)));
-    let joins = |n: usize| format!("SELECT {} FROM t t0{}", items(n).join(", "), chain(n));
-    // Planning two of the longest chains exceeds the statement timeout.
-    let sql = format!("SELECT * FROM ({}) a, ({}) b", joins(200), joins(200));
+    // Planning this exceeds the statement timeout.
+    let level = |inner: String, _| format!("SELECT id * id AS id FROM ({inner}) x WHERE id > 0");
+    let sql = (0..199).fold("SELECT id FROM t".to_owned(), level);
     let start = Instant::now();
     let planned = planner.simple_query(&sql);
     let served = async {

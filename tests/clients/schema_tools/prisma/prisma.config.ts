@@ -18,6 +18,7 @@ class CatalogPool extends pg.Pool {
 
 export default {
   experimental: { adapter: true },
+  engine: "js",
   schema: "schema.prisma",
   adapter: async () => new PrismaPg(new CatalogPool({ connectionString: process.env.DATABASE_URL, allowExitOnIdle: true })),
 };
