@@ -89,12 +89,22 @@ impl StreamPlanner<'_> {
 fn has_no_rows(plan: &LogicalPlan) -> bool {
     match plan {
         LogicalPlan::EmptyRelation(empty) => !empty.produce_one_row,
-        LogicalPlan::Projection(_) | LogicalPlan::Filter(_) | LogicalPlan::SubqueryAlias(_) => {
-            has_no_rows(plan.inputs()[0])
+        LogicalPlan::Projection(_)
+        | LogicalPlan::Filter(_)
+        | LogicalPlan::SubqueryAlias(_)
+        | LogicalPlan::Unnest(_) => has_no_rows(plan.inputs()[0]),
+        LogicalPlan::Aggregate(distinct) if distinct.aggr_expr.is_empty() => {
+            let is_key = |key: &Logical| !matches!(key, Logical::GroupingSet(_));
+            distinct.group_expr.first().is_some_and(is_key) && has_no_rows(&distinct.input)
         }
-        LogicalPlan::Join(join) if join.join_type == JoinType::Inner => {
-            has_no_rows(&join.left) || has_no_rows(&join.right)
-        }
+        LogicalPlan::Join(join) => match join.join_type {
+            JoinType::Inner | JoinType::LeftSemi | JoinType::RightSemi => {
+                has_no_rows(&join.left) || has_no_rows(&join.right)
+            }
+            JoinType::Left | JoinType::LeftAnti | JoinType::LeftMark => has_no_rows(&join.left),
+            JoinType::Right | JoinType::RightAnti | JoinType::RightMark => has_no_rows(&join.right),
+            JoinType::Full => false,
+        },
         _ => false,
     }
 }
