@@ -38,6 +38,14 @@ impl TemporaryFile {
         }))
     }
 
+    /// Fails as a full disk does if a folder has less than `bytes` free.
+    pub fn check_room(folder: &Path, bytes: u64) -> Result<()> {
+        match crate::disk_cache::free_bytes(folder) {
+            Ok(free) if free < bytes => Err(failed(io::ErrorKind::StorageFull.into())),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
     /// Returns the offset of the bytes. Blocks the thread.
     pub fn append(&self, bytes: &[u8]) -> Result<u64> {
         if failpoint::hit("temporary_file.append") {

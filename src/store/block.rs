@@ -9,6 +9,7 @@ use arrow::array::{Array, ArrayRef, BinaryArray, BooleanArray, RecordBatch, Reco
 use arrow::buffer::{BooleanBuffer, ScalarBuffer};
 use arrow::datatypes::DataType;
 use arrow::datatypes::{Field, Schema, SchemaRef};
+use eddyline_protocol::TableWrite;
 pub(crate) use eddyline_types::chunk::column_bytes as data_bytes;
 use eddyline_types::{Epoch, Error, Result};
 use std::ops::Bound;
@@ -36,6 +37,13 @@ pub(crate) struct SortedBlock {
 }
 
 impl SortedBlock {
+    pub(crate) fn of_write(write: TableWrite, epoch: Epoch) -> Result<Self> {
+        let TableWrite { keys, rows, tombstones, .. } = write;
+        check_write(&keys, &rows, tombstones.as_ref())?;
+        let tombstones = tombstones.map(|t| t.values().clone()).filter(|t| t.count_set_bits() > 0);
+        Ok(SortedBlock { keys, epochs: BlockEpochs::Same(epoch), tombstones, rows })
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.keys.len()
     }

@@ -5,7 +5,7 @@
 //! spans of epochs, and one that fails takes all later ones of the table with it.
 
 use crate::block::SortedBlock;
-use crate::spilled_runs::SpilledRuns;
+use crate::spilled_runs::{SpilledRun, SpilledRuns};
 use eddyline_protocol::persistent::PersistentMap;
 use eddyline_types::{Epoch, Error, ErrorKind, Result, SqlState, TableId};
 use std::collections::BTreeMap;
@@ -16,7 +16,10 @@ use std::sync::Arc;
 #[derive(Clone, Default)]
 pub(crate) struct TableBuffer {
     pub epochs: BTreeMap<Epoch, Vec<Arc<SortedBlock>>>,
-    /// Older than all blocks.
+    /// Writes that were too large for memory, oldest first. Like a block, each has one epoch, and
+    /// may be newer than other blocks.
+    pub large: Vec<SpilledRun>,
+    /// Older than all of those.
     pub spilled: SpilledRuns,
 }
 
@@ -24,6 +27,11 @@ impl TableBuffer {
     /// Blocks at or below an epoch, newest first.
     pub(crate) fn newest_first(&self, epoch: Epoch) -> impl Iterator<Item = &Arc<SortedBlock>> {
         self.epochs.range(..=epoch).rev().flat_map(|(_, blocks)| blocks)
+    }
+
+    /// Large writes at or below an epoch, oldest first.
+    pub(crate) fn large_upto(&self, epoch: Epoch) -> &[SpilledRun] {
+        &self.large[..self.large.partition_point(|run| run.epoch <= epoch)]
     }
 
     fn bytes(&self) -> usize {
@@ -62,6 +70,7 @@ pub(crate) struct SealedTable {
     pub table: TableId,
     /// Oldest epoch first.
     pub blocks: Vec<Arc<SortedBlock>>,
+    pub large: SpilledRuns,
     pub spilled: SpilledRuns,
     /// An earlier upload of the table has not been installed yet.
     pub behind: bool,
@@ -71,16 +80,29 @@ pub(crate) struct SealedTable {
 impl SharedBuffer {
     /// Takes a write. Its epoch must be above what is committed or being uploaded.
     pub(crate) fn write(&mut self, table: TableId, epoch: Epoch, block: SortedBlock) -> Result<()> {
+        self.check_open(table, epoch)?;
+        self.bytes += block.memory_bytes();
+        let buffer = Arc::make_mut(self.buffers.entry(table).or_default());
+        buffer.epochs.entry(epoch).or_default().push(Arc::new(block));
+        Ok(())
+    }
+
+    /// The same for a write in a temporary file.
+    pub(crate) fn write_large(&mut self, table: TableId, run: SpilledRun) -> Result<()> {
+        self.check_open(table, run.epoch)?;
+        let buffer = Arc::make_mut(self.buffers.entry(table).or_default());
+        buffer.large.insert(buffer.large_upto(run.epoch).len(), run);
+        Ok(())
+    }
+
+    fn check_open(&mut self, table: TableId, epoch: Epoch) -> Result<()> {
         let progress = self.progress.entry(table).or_default();
-        if epoch <= progress.committed || epoch <= progress.sealed {
-            let closed = progress.committed.max(progress.sealed);
+        let closed = progress.committed.max(progress.sealed);
+        if epoch <= closed {
             return Err(Error::internal(format!(
                 "table {table} was written at epoch {epoch}, but {closed} is closed"
             )));
         }
-        self.bytes += block.memory_bytes();
-        let buffer = Arc::make_mut(self.buffers.entry(table).or_default());
-        buffer.epochs.entry(epoch).or_default().push(Arc::new(block));
         Ok(())
     }
 
@@ -119,17 +141,14 @@ impl SharedBuffer {
             .flat_map(|buffer| buffer.epochs.range(range))
             .flat_map(|(_, blocks)| blocks.clone())
             .collect();
-        let spilled = SpilledRuns(
-            buffer
-                .flat_map(|buffer| &buffer.spilled.0)
-                .filter(|run| run.epoch > from)
-                .cloned()
-                .collect(),
-        );
+        let is_unsealed = |run: &&SpilledRun| run.epoch > from;
+        let large = buffer.clone().flat_map(|buffer| buffer.large_upto(epoch));
+        let spilled = buffer.flat_map(|buffer| &buffer.spilled.0);
         SealedTable {
             table,
             blocks,
-            spilled,
+            large: SpilledRuns(large.filter(is_unsealed).cloned().collect()),
+            spilled: SpilledRuns(spilled.filter(is_unsealed).cloned().collect()),
             behind: from > progress.committed,
             generation: progress.generation,
         }
@@ -159,8 +178,9 @@ impl SharedBuffer {
     fn replace_upto(&mut self, table: TableId, epoch: Epoch, spilled: SpilledRuns) {
         let Some(buffer) = self.buffers.get_mut(&table).map(Arc::make_mut) else { return };
         let epochs = buffer.epochs.split_off(&Epoch(epoch.0.saturating_add(1)));
-        self.bytes -= std::mem::replace(buffer, TableBuffer { epochs, spilled }).bytes();
-        if buffer.epochs.is_empty() && buffer.spilled.0.is_empty() {
+        let large = buffer.large.split_off(buffer.large_upto(epoch).len());
+        self.bytes -= std::mem::replace(buffer, TableBuffer { epochs, large, spilled }).bytes();
+        if buffer.epochs.is_empty() && buffer.large.is_empty() && buffer.spilled.0.is_empty() {
             self.buffers.remove(&table);
         }
     }
@@ -213,15 +233,9 @@ impl SharedBuffer {
         progress.sealed = progress.sealed.max(epoch);
         progress.running.retain(|(e, _)| *e > epoch);
         let Some(buffer) = self.buffers.get(&table) else { return };
-        if buffer
-            .spilled
-            .0
-            .iter()
-            .map(|run| &run.epoch)
-            .chain(buffer.epochs.keys())
-            .next()
-            .is_some_and(|first| *first <= epoch)
-        {
+        let oldest = buffer.spilled.0.first().into_iter().chain(buffer.large.first());
+        let mut oldest = oldest.map(|run| &run.epoch).chain(buffer.epochs.keys().next());
+        if oldest.any(|first| *first <= epoch) {
             self.replace_upto(
                 table,
                 epoch,
@@ -262,6 +276,11 @@ impl SharedBuffer {
 }
 
 impl SealedTable {
+    /// Whether some of its rows are in temporary files.
+    pub(crate) fn has_files(&self) -> bool {
+        !self.large.0.is_empty() || !self.spilled.0.is_empty()
+    }
+
     /// Identifies this table's part when the upload ends.
     pub(crate) fn ticket(&self) -> (TableId, u64) {
         (self.table, self.generation)

@@ -69,9 +69,14 @@ pub(crate) async fn get(
         lookup.epoch = epoch;
     }
     if let Some(buffer) = snapshot.buffer(table) {
-        for block in buffer.newest_first(epoch) {
-            lookup.search_open(block);
+        let mut blocks = buffer.newest_first(epoch).peekable();
+        for large in buffer.large_upto(epoch).iter().rev() {
+            while let Some(block) = blocks.next_if(|block| block.epoch(0) > large.epoch) {
+                lookup.search_open(block);
+            }
+            Box::pin(lookup.search_runs(table, &[large.probe()], &stored)).await?;
         }
+        blocks.for_each(|block| lookup.search_open(block));
     }
     lookup.search_runs(table, &snapshot.runs(table, epoch), &stored).await?;
     let mut positions: Vec<(usize, (usize, usize))> = vec![];

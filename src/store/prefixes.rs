@@ -22,7 +22,7 @@ const MAX_EXTRA_BLOCKS: usize = 16;
 /// What the copies for repeated prefixes may take.
 const MAX_REPEATED_BYTES: usize = 8 << 20;
 
-/// The versions of rows that were found, from the newest source to the oldest.
+/// The versions of rows that were found.
 struct PrefixMatches<'a> {
     prefixes: &'a BinaryArray,
     epoch: Epoch,
@@ -110,7 +110,11 @@ async fn locate(
     if let Some(buffer) = snapshot.buffer(table) {
         buffer.newest_first(epoch).for_each(|block| found.search(block, 0..prefixes.len()));
     }
-    let runs = snapshot.runs(table, epoch);
+    let mut runs = snapshot.runs(table, epoch);
+    if snapshot.overlay.is_some() {
+        runs.splice(..0, snapshot.overlay_runs());
+        found.epoch = Epoch::MAX;
+    }
     let mut planned = Vec::new();
     for (at, run) in runs.iter().enumerate() {
         planned.extend(
@@ -233,8 +237,8 @@ impl PrefixMatches<'_> {
         let mut rows = std::mem::take(&mut self.rows);
         let key = |(block, row): &(usize, usize)| self.blocks[*block].key(*row);
         if !rows.is_sorted_by(|a, b| key(a) < key(b)) {
-            // Newer blocks come first, and newer versions within a block.
-            rows.sort_by(|a, b| key(a).cmp(key(b)).then(a.cmp(b)));
+            let epoch = |(block, row): &(usize, usize)| self.blocks[*block].epoch(*row);
+            rows.sort_by(|a, b| key(a).cmp(key(b)).then_with(|| epoch(b).cmp(&epoch(a))));
             rows.dedup_by(|later, first| key(later) == key(first));
         }
         rows.retain(|(block, row)| !self.blocks[*block].is_tombstone(*row));

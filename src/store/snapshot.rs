@@ -59,13 +59,14 @@ impl StoreSnapshot {
             .collect()
     }
 
-    /// What is below a table's buffered blocks at an epoch, newest run first.
+    /// What a table has besides its buffered blocks at an epoch, newest run first. Only
+    /// [large writes](TableBuffer::large) can be newer than a block.
     pub(crate) fn runs(&self, table: TableId, epoch: Epoch) -> Vec<TableRun<'_>> {
         let mut runs = self.levels.runs(table);
         for run in self
             .buffer(table)
             .iter()
-            .flat_map(|buffer| &buffer.spilled.0)
+            .flat_map(|buffer| buffer.spilled.0.iter().chain(&buffer.large))
             .filter(|run| run.epoch <= epoch)
         {
             runs.insert(0, run.probe());

@@ -72,8 +72,18 @@ impl SpilledRuns {
 
 /// The newest row of each key, under one epoch.
 pub(crate) fn merge(sources: Vec<BlockSource>, epoch: Epoch, keep_tombstones: bool) -> MergeReader {
+    merge_as(sources, epoch, epoch, keep_tombstones)
+}
+
+/// The same for the rows up to `visible`.
+pub(crate) fn merge_as(
+    sources: Vec<BlockSource>,
+    visible: Epoch,
+    epoch: Epoch,
+    keep_tombstones: bool,
+) -> MergeReader {
     let options = MergeOptions {
-        visible: epoch,
+        visible,
         range: (Unbounded, Unbounded),
         keep_tombstones,
         reverse: false,

@@ -4,7 +4,7 @@
 //! take both at once as a [`StoreSnapshot`] and then need no lock. The store decides nothing about
 //! commits: whoever calls it does.
 
-use crate::block::{self, BlockEpochs, SortedBlock};
+use crate::block::SortedBlock;
 use crate::buffer::{SealedTable, SharedBuffer};
 use crate::deletion::{BackupFileCache, DeadFiles, OwnershipCheck};
 use crate::levels::{OpenFiles, OpenVersion};
@@ -224,27 +224,19 @@ impl Store {
     /// and later. Several writes of one table and epoch are allowed if their keys are disjoint
     /// (shards own different vnodes).
     pub fn write(&self, epoch: Epoch, write: TableWrite) -> Result<()> {
-        block::check_write(&write.keys, &write.rows, write.tombstones.as_ref())?;
-        if write.rows.num_rows() == 0 {
+        let table = write.table;
+        let block = SortedBlock::of_write(write, epoch)?;
+        if block.len() == 0 {
             return Ok(());
         }
-        let tombstones =
-            write.tombstones.map(|t| t.values().clone()).filter(|t| t.count_set_bits() > 0);
-        let block = SortedBlock {
-            keys: write.keys,
-            epochs: BlockEpochs::Same(epoch),
-            tombstones,
-            rows: write.rows,
-        };
         let mut state = self.inner.state.lock();
-        let schema = state.tables.get(&write.table).ok_or_else(|| unknown(write.table))?;
+        let schema = state.tables.get(&table).ok_or_else(|| unknown(table))?;
         if schema.fields() != block.rows.schema().fields() {
             return Err(Error::internal(format!(
-                "a write to table {} has other columns than the table",
-                write.table
+                "a write to table {table} has other columns than the table"
             )));
         }
-        state.buffer.write(write.table, epoch, block)?;
+        state.buffer.write(table, epoch, block)?;
         self.inner.buffer_gauge.set(state.buffer.bytes as f64);
         Ok(())
     }
@@ -353,7 +345,7 @@ impl Store {
         let tickets: Vec<_> = shares.iter().map(|s| s.ticket()).collect();
         let committed: Vec<_> = shares.iter().map(|s| (s.table, epoch)).collect();
         let history = self.inner.history.begins(&committed, &levels.version);
-        shares.retain(|share| !share.blocks.is_empty() || !share.spilled.0.is_empty());
+        shares.retain(|share| !share.blocks.is_empty() || share.has_files());
         let mut guard = UploadGuard { store: self, tickets: Some(&tickets) };
         let mut logged = Vec::new();
         if self.fits_in_log(&shares, &levels.version) {
@@ -396,7 +388,7 @@ impl Store {
         !config.flush_interval.is_zero()
             && !self.inner.is_logging_suspended.load(Ordering::Relaxed)
             && version.memtable.bytes() < config.memtable_bytes
-            && shares.iter().all(|share| share.spilled.0.is_empty())
+            && !shares.iter().any(SealedTable::has_files)
             && sizes.try_fold(config.logged_checkpoint_bytes, usize::checked_sub).is_some()
     }
 

@@ -32,7 +32,7 @@ impl UploadTable {
             table: sealed.table,
             keep_tombstones: sealed.behind || has_files,
             blocks: sealed.blocks,
-            spilled: sealed.spilled,
+            spilled: SpilledRuns([sealed.spilled.0, sealed.large.0].concat()),
             prefix,
         }
     }

@@ -91,6 +91,10 @@ pub(crate) async fn read(
     columns: &[usize],
 ) -> Result<Option<WindowPage>> {
     let stored = snapshot.check(table, epoch)?;
+    // The search takes all buffered blocks for newer than all runs.
+    if snapshot.buffer(table).is_some_and(|buffer| !buffer.large_upto(epoch).is_empty()) {
+        return Ok(None);
+    }
     let empty = || Candidates {
         window,
         epoch,

@@ -27,12 +27,12 @@ impl Store {
             let file = store.temporary_file()?;
             for share in shares {
                 let ticket = share.ticket();
-                let SealedTable { table, blocks, mut spilled, .. } = share;
+                let SealedTable { table, blocks, large, mut spilled, .. } = share;
                 let Some(schema) = blocks.last().map(|block| block.rows.schema()) else { continue };
                 let target = SpillTarget { store: store.clone(), table, schema };
-                spilled.push(
-                    target.write(&file, merge(memory_sources(blocks), epoch, true), epoch).await?,
-                );
+                let mut sources = memory_sources(blocks);
+                sources.extend(large.sources(table, &target.schema));
+                spilled.push(target.write(&file, merge(sources, epoch, true), epoch).await?);
                 store.with_buffer(|buffer| buffer.set_spilled(ticket, epoch, spilled.clone()));
                 spilled.compact(&target).await?;
                 store.with_buffer(|buffer| buffer.set_spilled(ticket, epoch, spilled));

@@ -22,6 +22,8 @@ use std::sync::atomic::Ordering;
 
 /// A merge holds the index and filter of one SST for each input.
 const SST_BYTES: usize = 1 << 20;
+const RESERVED_DISK_BYTES: u64 = 256 << 20;
+
 /// The table that runs are written for.
 #[derive(Clone)]
 pub(crate) struct SpillTarget {
@@ -100,6 +102,11 @@ impl RunWriter<'_> {
 impl Store {
     fn temporary_file(&self) -> Result<Arc<TemporaryFile>> {
         TemporaryFile::create(&self.inner.config.spill_folder)
+    }
+
+    /// Fails while the disk of the temporary files is nearly full. The meta log may be on it too.
+    pub fn check_spill_room(&self) -> Result<()> {
+        TemporaryFile::check_room(&self.inner.config.spill_folder, RESERVED_DISK_BYTES)
     }
 
     /// The size from which the rows of a transaction go to temporary files.

@@ -4,8 +4,9 @@ use super::{SpillTarget, on_blocking_thread};
 use crate::block::{self, BlockEpochs, SortedBlock};
 use crate::buffer::{TableBuffer, TableBuffers};
 use crate::snapshot::StoreSnapshot;
-use crate::spilled_runs::{MERGE_ROWS, SpilledRun, SpilledRuns, merge};
+use crate::spilled_runs::{MERGE_ROWS, SpilledRun, SpilledRuns, merge, merge_as};
 use crate::store::Store;
+use crate::upload::memory_sources;
 use arrow::array::{Array, AsArray, BinaryArray, BooleanArray, RecordBatch, UInt32Array};
 use arrow::compute::{concat, interleave};
 use arrow::datatypes::SchemaRef;
@@ -75,18 +76,55 @@ impl SpilledRows {
 
     /// Sorts rows and writes them as one run.
     pub fn add(&mut self, batches: Vec<KeyedRows>) -> BoxFuture<'_, Result<()>> {
+        if batches.iter().all(|batch| batch.keys.is_empty()) {
+            return Box::pin(async { Ok(()) });
+        }
+        let target = self.target.clone();
+        self.add_run(Box::pin(async move { write_sorted(&target, batches) }))
+    }
+
+    /// Writes rows that are sorted already as one run. No key is in two of the writes.
+    pub fn add_writes(&mut self, writes: Vec<TableWrite>) -> BoxFuture<'_, Result<()>> {
+        let (target, epoch) = (self.target.clone(), next_epoch());
+        self.add_run(Box::pin(async move {
+            let writes = writes.into_iter().filter(|write| !write.keys.is_empty());
+            let blocks = writes.map(|write| SortedBlock::of_write(write, epoch).map(Arc::new));
+            let rows = merge(memory_sources(blocks.collect::<Result<_>>()?), epoch, true);
+            target.write(&target.store.temporary_file()?, rows, epoch).await
+        }))
+    }
+
+    fn add_run(
+        &mut self,
+        run: BoxFuture<'static, Result<SpilledRun>>,
+    ) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let SpilledRows { target, mut runs, .. } = self.clone();
-            if batches.iter().all(|batch| batch.keys.is_empty()) {
-                return Ok(());
-            }
             let write = async move {
-                runs.push(write_sorted(&target, batches)?);
+                runs.push(run.await?);
                 runs.compact(&target).await.map(|()| runs)
             };
             self.runs = on_blocking_thread(write).await?;
             self.additions.push(self.epoch());
             Ok(())
+        })
+    }
+
+    /// Puts the rows into the shared buffer of the table that they overlay, as [`Store::write`]
+    /// does. They stay in a temporary file.
+    pub fn publish(self, epoch: Epoch) -> BoxFuture<'static, Result<()>> {
+        Box::pin(async move {
+            let SpilledRows { target, runs, .. } = self;
+            let (store, table) = (target.store.clone(), target.table);
+            let write = async move {
+                let rows = merge_as(runs.sources(table, &target.schema), Epoch::MAX, epoch, true);
+                target.write(&target.store.temporary_file()?, rows, epoch).await
+            };
+            let run = on_blocking_thread(write).await?;
+            if run.parts.is_empty() {
+                return Ok(());
+            }
+            store.with_buffer(|buffer| buffer.write_large(table, run))
         })
     }
 
@@ -131,8 +169,12 @@ impl SpilledRows {
     }
 }
 
+fn next_epoch() -> Epoch {
+    Epoch(NEXT_EPOCH.fetch_add(1, Ordering::Relaxed))
+}
+
 fn write_sorted(target: &SpillTarget, batches: Vec<KeyedRows>) -> Result<SpilledRun> {
-    let epoch = Epoch(NEXT_EPOCH.fetch_add(1, Ordering::Relaxed));
+    let epoch = next_epoch();
     let keys = concat(&batches.iter().map(|batch| &batch.keys as &dyn Array).collect::<Vec<_>>())?;
     let order = key_order(keys.as_binary());
     let is_last = |at: &usize| at + 1 == keys.len() || !order.repeats(at + 1);
@@ -171,7 +213,7 @@ fn write_sorted(target: &SpillTarget, batches: Vec<KeyedRows>) -> Result<Spilled
 }
 
 impl StoreSnapshot {
-    /// Makes scans and gets read a transaction's rows above the stored ones. The snapshot is then
+    /// Makes scans, gets and prefix reads see these rows above the stored ones. The snapshot is then
     /// for their table only.
     pub fn set_overlay(&mut self, rows: SpilledRows) {
         self.overlay = Some(Arc::new(rows.runs));

@@ -12,7 +12,7 @@ use eddyline_objects::ObjectStorage;
 use eddyline_protocol::version::VacuumStep;
 use eddyline_protocol::{StoreVersion, VersionDelta};
 use eddyline_store::compaction::PlannedCompaction;
-use eddyline_store::{ReadAhead, ScanOptions, Store, StoreConfig, StoreSnapshot};
+use eddyline_store::{ReadAhead, ScanOptions, SpilledRows, Store, StoreConfig, StoreSnapshot};
 use eddyline_types::{Epoch, ErrorKind, Result, TableId};
 use futures::TryStreamExt;
 use rand::RngExt;
@@ -103,7 +103,7 @@ impl StoreModel {
             self.fixture.fail(point, Some(FailpointAction::Error(times)));
         }
         match self.rng.random_range(0..100) {
-            0..40 => self.write(domain),
+            0..40 => self.write(domain).await,
             40..55 => self.upload(domain).await,
             55..72 => self.commit(domain),
             72..76 => self.discard(domain),
@@ -140,7 +140,7 @@ impl StoreModel {
         }
     }
 
-    fn write(&mut self, domain: usize) {
+    async fn write(&mut self, domain: usize) {
         self.clock += self.rng.random_range(1..4);
         let epoch = self.clock;
         let style = self.rng.random_range(0..4);
@@ -157,13 +157,29 @@ impl StoreModel {
             let (low, high): (Vec<KeyValueRow>, Vec<KeyValueRow>) =
                 rows.into_iter().partition(|(key, _)| key[1] < 2);
             for part in [high, low] {
-                self.store.write(Epoch(epoch), common::write(*table, &part)).unwrap();
+                if self.chance(8) {
+                    self.write_large(*table, epoch, &part).await;
+                } else {
+                    self.store.write(Epoch(epoch), common::write(*table, &part)).unwrap();
+                }
                 for (key, value) in part {
                     self.rows.entry((*table, key)).or_default().push((epoch, value));
                 }
             }
         }
         self.open[domain].push(epoch);
+    }
+
+    /// Through temporary files, over other values of some of the keys.
+    async fn write_large(&self, table: u32, epoch: u64, rows: &[KeyValueRow]) {
+        let mut files =
+            SpilledRows::new(&self.store, Some(TableId(table)), table_desc(table).schema);
+        let replaced =
+            Vec::from_iter(rows.iter().step_by(2).map(|(key, _)| (key.clone(), Some(-1))));
+        for rows in [&replaced, rows] {
+            files.add_writes(vec![common::write(table, rows)]).await.unwrap();
+        }
+        files.publish(Epoch(epoch)).await.unwrap();
     }
 
     async fn upload(&mut self, domain: usize) {
