@@ -11,11 +11,16 @@ use crate::memory::StateMemory;
 use crate::state::StateReader;
 use crate::stats::{OperatorStats, ShardStats, add, get};
 use eddyline_env::{clock, spawn};
-use eddyline_ledger::GroupShare;
-use eddyline_operators::{IngestEvent, OpContext, Operator, OperatorStep};
+use eddyline_ledger::{GroupShare, MemoryPlan};
+use eddyline_operators::spilling::ROW_OVERHEAD_BYTES;
+use eddyline_operators::{
+    IngestEvent, MemoryAllowance, OpContext, Operator, OperatorStep, StateRequest,
+    process_memory_limit,
+};
 use eddyline_protocol::Barrier;
 use eddyline_protocol::TableWrite;
 use eddyline_protocol::watermark::Watermark;
+use eddyline_types::chunk::slice_bytes;
 use eddyline_types::{Chunk, Error, OperatorId, Result};
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -31,6 +36,8 @@ const MAX_GROUP_PAUSE: std::time::Duration = std::time::Duration::from_millis(10
 /// An epoch with more input takes an operator several milliseconds to close, and more state as long
 /// to evict. Those calls leave the arbiter to the other jobs.
 const LARGE_ROWS: usize = 1 << 17;
+/// Larger parts of a spilled epoch are no faster.
+const MAX_PART_BYTES: usize = 64 << 20;
 /// Input rows included in a failure report.
 const SAMPLE_ROWS: usize = 3;
 /// A larger sample is left out.
@@ -119,9 +126,28 @@ pub struct ShardContext {
     pub memory: Arc<StateMemory>,
     /// The resource group of its job.
     pub group: Option<Arc<GroupShare>>,
+    /// How many shards of its fragment may run on this node.
+    pub local_shards: usize,
 }
 
 impl ShardContext {
+    /// This shard's part of what an operator may hold.
+    fn allowance(&self, is_expanding: bool) -> MemoryAllowance {
+        // Temporary files need other threads.
+        if self.reader.is_inline() {
+            return MemoryAllowance::default();
+        }
+        if eddyline_env::failpoint::hit("actors_spill_early") {
+            return MemoryAllowance { input_bytes: 1, part_bytes: 1 << 10, load_bytes: 0 };
+        }
+        let plan = MemoryPlan::new((process_memory_limit() / self.local_shards) as u64);
+        MemoryAllowance {
+            input_bytes: plan.epoch_input_bytes(is_expanding || self.memory.is_short()),
+            part_bytes: plan.epoch_part_bytes().min(MAX_PART_BYTES),
+            load_bytes: plan.state_load_bytes(),
+        }
+    }
+
     pub fn is_cancelled(&self) -> bool {
         self.is_cancelled.load(Ordering::Relaxed)
     }
@@ -481,9 +507,10 @@ impl OperatorChain {
     async fn supply(
         &mut self,
         level: usize,
-        requests: Vec<eddyline_operators::StateRequest>,
+        requests: Vec<StateRequest>,
         ctx: &mut ShardContext,
     ) -> Result<(), ShardFailure> {
+        requests.iter().try_for_each(|request| self.count_spill(level, request))?;
         // On a remote store, each would otherwise wait for its own round of requests.
         let answers: Vec<_> =
             requests.into_iter().map(|request| ctx.reader.answer(request)).collect();
@@ -497,6 +524,25 @@ impl OperatorChain {
             }
         }
         Ok(())
+    }
+
+    /// Fails the operator if a request would exceed the job's limit of spills.
+    fn count_spill(&mut self, level: usize, request: &StateRequest) -> Result<(), ShardFailure> {
+        let (StateRequest::SpillInput(_, batches), Some(expansion)) =
+            (request, &mut self.expansion)
+        else {
+            return Ok(());
+        };
+        let sizes = batches
+            .iter()
+            .map(|(_, rows)| slice_bytes(rows) + rows.num_rows() * ROW_OVERHEAD_BYTES);
+        let bytes = sizes.sum::<usize>() as u64;
+        metrics::counter!("eddyline_operator_spilled_bytes_total", "job" => self.job.clone())
+            .increment(bytes);
+        expansion.note_spill(bytes).map_err(|error| {
+            (self.is_broken, self.levels[level].sample) = (true, None);
+            self.failure(level, error)
+        })
     }
 
     /// Calls an operator; an error or a panic is attributed to it. Its error records go to the log
@@ -542,8 +588,9 @@ impl OperatorChain {
     }
 
     fn note_memory(&mut self, level: usize, ctx: &ShardContext) {
-        self.levels[level].cx.exceeded_memory_limit =
-            ctx.memory.exceeded().or_else(|| self.expansion.as_ref()?.exceeded());
+        let (cx, expansion) = (&mut self.levels[level].cx, self.expansion.as_ref());
+        cx.exceeded_memory_limit = ctx.memory.exceeded().or_else(|| expansion?.exceeded());
+        cx.allowance = ctx.allowance(expansion.is_some_and(ShardExpansion::is_watched));
     }
 
     fn settle<T>(

@@ -7,6 +7,7 @@
 use crate::chain::{OperatorChain, ShardContext, ShardFailure};
 use arrow::array::BooleanArray;
 use arrow::datatypes::SchemaRef;
+use eddyline_operators::spilling::ROW_OVERHEAD_BYTES;
 use eddyline_protocol::control::BuildJob;
 use eddyline_protocol::lag::MissedCommits;
 use eddyline_protocol::replacement::InputDifference;
@@ -18,8 +19,6 @@ use futures::TryStreamExt;
 use futures::stream::BoxStream;
 use std::ops::{Bound, Range};
 
-/// What operators add to a row.
-const ROW_OVERHEAD_BYTES: usize = 64;
 /// Ranges without many changes that are compared between two barriers.
 const MAX_RANGES: usize = 16;
 

@@ -1,10 +1,11 @@
-//! Fails a job that expands one input chunk into more than fits in memory.
+//! Fails a job that expands one input chunk into more than it can hold.
 //!
 //! A barrier cannot pass in the middle of a chunk, and operators hold an epoch's changes until its
-//! barrier. Set-returning functions and large computed values stream, so a job that filters or
-//! aggregates them needs little memory. One that keeps them all fails with 53200 and is
-//! quarantined, so that the other jobs go on.
+//! barrier. Most of them [spill](eddyline_operators::spilling). A job fails with 53200 if the others
+//! outgrow memory, or if its spills exceed their limit. It is then quarantined, so that the other
+//! jobs go on.
 
+use eddyline_ledger::MemoryPlan;
 use eddyline_types::{Error, Result, SqlState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,6 +33,18 @@ pub struct JobExpansion {
     multiplying: AtomicU64,
     /// By how many bytes the operators of all shards have grown in their current epochs.
     grown: AtomicU64,
+    /// What they have spilled in those epochs.
+    spilled: AtomicU64,
+}
+
+fn too_many_changes(most_bytes: u64) -> Error {
+    let message = format!(
+        "out of memory: a batch of input rows expands to more than {} MiB of changes",
+        most_bytes >> 20
+    );
+    Error::user(SqlState::OUT_OF_MEMORY, message).with_hint(
+        "Generate fewer or smaller rows, write fewer at a time, or raise --memory-limit.",
+    )
 }
 
 /// Tracks the expansion of input chunks in one shard.
@@ -47,6 +60,7 @@ pub struct ShardExpansion {
     is_generating: bool,
     unmeasured: u64,
     grown: u64,
+    spilled: u64,
 }
 
 impl ShardExpansion {
@@ -62,6 +76,7 @@ impl ShardExpansion {
             is_generating: false,
             unmeasured: 0,
             grown: 0,
+            spilled: 0,
         }
     }
 
@@ -98,10 +113,25 @@ impl ShardExpansion {
             || self.job.multiplying.load(Ordering::Relaxed) > 0
     }
 
-    /// The memory limit, if writing the epoch's changes would exceed it. The resident size shows
-    /// that only while they are sorted.
+    /// The memory limit, if writing the epoch's changes would exceed it, or they are about to exceed
+    /// the limit of spills. A join then fails first, because it can name its key.
     pub fn exceeded(&self) -> Option<u64> {
-        (self.job.grown.load(Ordering::Relaxed) > self.join_limit()).then_some(self.limit)
+        let is_exceeded = self.job.grown.load(Ordering::Relaxed) > self.join_limit()
+            || self.job.spilled.load(Ordering::Relaxed) > self.spill_limit() / 16 * 15;
+        is_exceeded.then_some(self.limit)
+    }
+
+    fn spill_limit(&self) -> u64 {
+        MemoryPlan::new(self.limit).epoch_spill_bytes() as u64
+    }
+
+    /// An operator is about to spill some of its input.
+    pub fn note_spill(&mut self, bytes: u64) -> Result<()> {
+        self.spilled += bytes;
+        if self.job.spilled.fetch_add(bytes, Ordering::Relaxed) + bytes <= self.spill_limit() {
+            return Ok(());
+        }
+        Err(too_many_changes(self.spill_limit()))
     }
 
     /// Updating a row with many matches is ordinary use, so a join fails only when it endangers the
@@ -131,13 +161,7 @@ impl ShardExpansion {
         if self.set_grown(growth()) <= most || self.job.expanding.load(Ordering::Relaxed) == 0 {
             return Ok(());
         }
-        let message = format!(
-            "out of memory: a batch of input rows expands to more than {} MiB of changes",
-            most >> 20
-        );
-        Err(Error::user(SqlState::OUT_OF_MEMORY, message).with_hint(
-            "Generate fewer or smaller rows, write fewer at a time, or raise --memory-limit.",
-        ))
+        Err(too_many_changes(most))
     }
 
     /// Returns the growth of the whole job.
@@ -150,6 +174,7 @@ impl ShardExpansion {
     pub fn close_epoch(&mut self) {
         self.begin_chunk();
         self.set_grown(0);
+        self.job.spilled.fetch_sub(std::mem::take(&mut self.spilled), Ordering::Relaxed);
         if std::mem::take(&mut self.is_multiplying) {
             self.job.multiplying.fetch_sub(1, Ordering::Relaxed);
         }

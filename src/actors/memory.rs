@@ -8,7 +8,7 @@ use crate::expansion::{JobExpansion, ShardExpansion};
 use eddyline_ledger::{MemoryKind, MemoryLedger, MemoryReservation, OwnerName};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -26,6 +26,8 @@ pub struct StateMemory {
     held: AtomicU64,
     /// The process's memory limit while it is exceeded, otherwise 0.
     exceeded: AtomicU64,
+    /// The process is projected to exceed it within half a second.
+    is_short: AtomicBool,
     /// Wakes idle shards while the limit is exceeded.
     pressure: Notify,
     /// By job.
@@ -48,6 +50,7 @@ impl StateMemory {
             limit: AtomicU64::new(limit),
             held: AtomicU64::new(0),
             exceeded: AtomicU64::new(0),
+            is_short: AtomicBool::new(false),
             pressure: Notify::new(),
             expansions: Mutex::default(),
         })
@@ -66,12 +69,18 @@ impl StateMemory {
         }
     }
 
-    /// Records the memory limit that the process exceeds or is about to exceed, if any.
-    pub fn set_exceeded(&self, limit: Option<u64>) {
-        self.exceeded.store(limit.unwrap_or(0), Ordering::Relaxed);
+    /// Records the size of the process, and the one that it is projected to reach.
+    pub fn note_process(&self, bytes: u64, expected_bytes: u64, limit: u64) {
+        self.exceeded.store(if bytes > limit { limit } else { 0 }, Ordering::Relaxed);
+        self.is_short.store(expected_bytes > limit, Ordering::Relaxed);
     }
 
-    /// See [`StateMemory::set_exceeded`].
+    /// Whether the process exceeds its memory limit, or is about to.
+    pub fn is_short(&self) -> bool {
+        self.is_short.load(Ordering::Relaxed)
+    }
+
+    /// The memory limit, while the process exceeds it.
     pub fn exceeded(&self) -> Option<u64> {
         Some(self.exceeded.load(Ordering::Relaxed)).filter(|limit| *limit > 0)
     }

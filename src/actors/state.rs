@@ -4,18 +4,21 @@
 //! On arbiters the I/O runs on the shared runtime, a few batches ahead, so that neither waiting nor
 //! decoding holds the arbiter; in the deterministic loop it runs in the task itself.
 
+use crate::epoch_files::EpochFiles;
 use arrow::array::{Array, ArrayRef, BinaryArray, RecordBatch, UInt64Array};
 use arrow::compute;
 use eddyline_env::{clock, spawn};
 use eddyline_operators::{StateRequest, StateRows};
-use eddyline_protocol::TableDesc;
-use eddyline_store::{ReadAhead, ScanOptions, Store};
+use eddyline_protocol::{TableDesc, TableWrite};
+use eddyline_store::{ReadAhead, ScanOptions, Store, StoreSnapshot};
+use eddyline_types::chunk::slice_bytes;
 use eddyline_types::key::{KeyRange, prefix_range};
 use eddyline_types::{Epoch, Error, Result, TableId, VNode};
 use futures::stream::{BoxStream, StreamExt};
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Batches that a scan on the shared runtime may be ahead.
 const SCAN_AHEAD: usize = 4;
@@ -23,6 +26,10 @@ const SCAN_AHEAD: usize = 4;
 const KEYS_PER_READ: usize = 1 << 11;
 /// Prefixes that span more blocks are streamed.
 const BLOCKS_PER_READ: usize = 1 << 10;
+/// Prefixes that are read first, while the width of a table's rows is unknown.
+const FIRST_PREFIXES: usize = 16;
+/// About what one read of wide rows by their prefixes brings.
+const PREFIX_READ_BYTES: usize = 2 << 20;
 /// A page of wide rows ends early.
 const PAGE_BYTES: usize = 16 << 20;
 /// A shard that waits for a function checks this often whether its job was dropped.
@@ -52,6 +59,11 @@ pub struct StateReader {
     inline: bool,
     /// Of the backfills in progress, by their progress tables.
     read_aheads: parking_lot::Mutex<BTreeMap<TableId, ReadAhead>>,
+    /// By table: the rest of an answer that is supplied in pages.
+    pages: parking_lot::Mutex<BTreeMap<TableId, BoxStream<'static, Result<StateRows>>>>,
+    /// By table: the width of the rows that were last read by prefix, or 0.
+    row_bytes: BTreeMap<TableId, Arc<AtomicUsize>>,
+    files: EpochFiles,
     /// The epoch that the shard started from.
     pub base: Epoch,
     /// The last barrier that the shard passed, or is passing.
@@ -73,10 +85,13 @@ impl StateReader {
         StateReader {
             store,
             gate,
+            row_bytes: tables.keys().map(|table| (*table, Arc::default())).collect(),
             tables,
             vnodes,
             inline,
             read_aheads: Default::default(),
+            pages: Default::default(),
+            files: EpochFiles::default(),
             base,
             last_barrier: base,
         }
@@ -101,8 +116,70 @@ impl StateReader {
             .ok_or_else(|| Error::internal(format!("table {id} is not a table of this job")))
     }
 
+    fn snapshot(&self, table: TableId) -> StoreSnapshot {
+        self.files.snapshot(&self.store, table)
+    }
+
+    /// Deletes what an epoch has spilled, because its job has failed or was dropped.
+    pub fn discard_files(&mut self) {
+        self.files = EpochFiles::default();
+    }
+
+    /// Puts an epoch's writes into the store: from here on they are readable at the epoch.
+    pub async fn write(&mut self, epoch: Epoch, mut writes: Vec<TableWrite>) -> Result<()> {
+        self.pages.get_mut().clear();
+        if self.files.has_state() {
+            writes = Box::pin(self.files.publish(epoch, writes)).await?;
+        }
+        writes.into_iter().try_for_each(|write| self.store.write(epoch, write))
+    }
+
     /// Serves a request in one or more parts; the last one is flagged.
     pub async fn answer(
+        &self,
+        request: StateRequest,
+    ) -> Result<BoxStream<'static, Result<StateRows>>> {
+        let rows = match request {
+            StateRequest::FirstPage(table, request) => {
+                self.next_page(table, Some(self.read_table(*request).await?)).await?
+            }
+            StateRequest::NextPage(table) => self.next_page(table, None).await?,
+            StateRequest::SpillInput(input, rows) => {
+                Box::pin(self.files.add_input(&self.store, input, rows)).await.map(|()| None)?
+            }
+            StateRequest::ReadInput(input) => {
+                let ahead = |rows| self.ahead("spilled-input", rows);
+                Some(Box::pin(self.files.read_input(input, ahead)).await?)
+            }
+            StateRequest::SpillState(writes) => {
+                Box::pin(self.files.add_state(&self.store, writes)).await.map(|()| None)?
+            }
+            StateRequest::Function(channel) => {
+                let settled = std::future::poll_fn(|cx| channel.poll_settled(cx));
+                clock::timeout(FUNCTION_WAIT, settled).await;
+                None
+            }
+            request => return self.read_table(request).await,
+        };
+        Ok(futures::stream::iter(rows.map(Ok)).boxed())
+    }
+
+    /// The first of new pages, or else the next of the table's.
+    async fn next_page(
+        &self,
+        table: TableId,
+        new: Option<BoxStream<'static, Result<StateRows>>>,
+    ) -> Result<Option<StateRows>> {
+        let pages = new.or(self.pages.lock().remove(&table));
+        let mut pages = pages.ok_or_else(|| Error::internal("a read has no further page"))?;
+        let page = pages.next().await.transpose()?;
+        if page.as_ref().is_some_and(|page| !page.last) {
+            self.pages.lock().insert(table, pages);
+        }
+        Ok(page)
+    }
+
+    async fn read_table(
         &self,
         request: StateRequest,
     ) -> Result<BoxStream<'static, Result<StateRows>>> {
@@ -154,11 +231,12 @@ impl StateReader {
             StateRequest::Lookup { table, prefixes, are_keys, columns } => {
                 self.lookup(table, prefixes, are_keys, columns).await
             }
-            StateRequest::Function(channel) => {
-                clock::timeout(FUNCTION_WAIT, std::future::poll_fn(|cx| channel.poll_settled(cx)))
-                    .await;
-                Ok(futures::stream::empty().boxed())
-            }
+            StateRequest::FirstPage(..)
+            | StateRequest::NextPage(_)
+            | StateRequest::SpillInput(..)
+            | StateRequest::ReadInput(_)
+            | StateRequest::SpillState(_)
+            | StateRequest::Function(_) => Err(Error::internal("a request reads no table")),
         }
     }
 
@@ -203,7 +281,7 @@ impl StateReader {
             && let Some(batch) = scan.next().await
         {
             let batch = batch?;
-            bytes += eddyline_types::chunk::slice_bytes(&batch);
+            bytes += slice_bytes(&batch);
             let columns = batch.num_columns() - 1;
             keys.push(batch.column(columns).clone());
             batches.push(
@@ -233,7 +311,7 @@ impl StateReader {
             });
         }
         let (snapshot, epoch, schema) =
-            (self.store.snapshot(), self.last_barrier, desc.schema.clone());
+            (self.snapshot(table), self.last_barrier, desc.schema.clone());
         let read = async move {
             let (mut found, mut rows) = (Vec::new(), Vec::new());
             for part in parts(&keys) {
@@ -267,7 +345,7 @@ impl StateReader {
     ) -> Result<BoxStream<'static, Result<StateRows>>> {
         if self.last_barrier > Epoch::ZERO
             && let Some(rows) =
-                self.store.snapshot().scan_dense(table, self.last_barrier, &keys, &columns)?
+                self.snapshot(table).scan_dense(table, self.last_barrier, &keys, &columns)?
         {
             let end = StateRows {
                 table,
@@ -310,12 +388,25 @@ impl StateReader {
         if self.last_barrier == Epoch::ZERO {
             return Ok(end.boxed());
         }
-        let (snapshot, epoch) = (self.store.snapshot(), self.last_barrier);
-        let reads = futures::stream::iter(parts(&prefixes)).then(move |part| {
+        let (snapshot, epoch) = (self.snapshot(table), self.last_barrier);
+        let (row_bytes, learnt) = (self.row_bytes[&table].clone(), self.row_bytes[&table].clone());
+        let mut done = 0;
+        // The size of each part follows from the rows of those before it.
+        let parts = std::iter::from_fn(move || {
+            let most = match row_bytes.load(Ordering::Relaxed) {
+                0 => FIRST_PREFIXES.max(done),
+                bytes => PREFIX_READ_BYTES / bytes,
+            };
+            let most = most.clamp(1, KEYS_PER_READ);
+            let part = prefixes.slice(done, most.min(prefixes.len() - done));
+            done += part.len();
+            (!part.is_empty()).then_some((part, most.min(BLOCKS_PER_READ)))
+        });
+        let reads = futures::stream::iter(parts).then(move |(part, blocks)| {
             let snapshot = snapshot.clone();
             async move {
                 if let Some(rows) =
-                    snapshot.get_prefixes(table, epoch, &part, BLOCKS_PER_READ).await.transpose()
+                    snapshot.get_prefixes(table, epoch, &part, blocks).await.transpose()
                 {
                     return futures::stream::iter([rows]).boxed();
                 }
@@ -324,7 +415,12 @@ impl StateReader {
                 snapshot.scan_ranges(table, epoch, ranges, ScanOptions::default())
             }
         });
-        let rows = self.ahead("state-prefixes", reads.flatten().boxed());
+        let reads = reads.flatten().inspect(move |rows| {
+            if let Some(rows) = rows.as_ref().ok().filter(|rows| rows.num_rows() > 0) {
+                learnt.store(slice_bytes(rows).div_ceil(rows.num_rows()), Ordering::Relaxed);
+            }
+        });
+        let rows = self.ahead("state-prefixes", reads.boxed());
         Ok(rows
             .map(move |batch| batch.map(|rows| StateRows { table, rows, keys: None, last: false }))
             .chain(end)
@@ -353,7 +449,7 @@ impl StateReader {
         epoch: Epoch,
         options: ScanOptions,
     ) -> BoxStream<'static, Result<RecordBatch>> {
-        self.ahead("state-scan", self.store.snapshot().scan(table, epoch, options))
+        self.ahead("state-scan", self.snapshot(table).scan(table, epoch, options))
     }
 
     /// Reads on other threads, a few batches ahead.

@@ -476,7 +476,7 @@ impl ShardTask {
         self.is_state_written = barrier.is_checkpoint() && self.difference.is_none();
         self.is_idle |= self.is_state_written;
         self.ctx.outputs.flush().await.map_err(ShardFailure::of_shard("Dispatch"))?;
-        self.write(barrier).map_err(ShardFailure::of_shard("Store"))?;
+        self.write(barrier).await.map_err(ShardFailure::of_shard("Store"))?;
         self.connect(self.attached(barrier.mutation.as_deref()))
             .map_err(ShardFailure::of_shard("Dispatch"))?;
         self.ctx.outputs.barrier(&injected, watermarks);
@@ -551,8 +551,7 @@ impl ShardTask {
         });
     }
 
-    /// Puts the epoch's writes into the store: from here on they are readable at the epoch.
-    fn write(&mut self, barrier: &Barrier) -> Result<()> {
+    async fn write(&mut self, barrier: &Barrier) -> Result<()> {
         let mut writes = self.chain.take_writes();
         if let ShardInput::Source(source) = &mut self.input
             && barrier.writes_state()
@@ -561,10 +560,10 @@ impl ShardTask {
             writes.extend(source.seal(table)?);
         }
         writes.extend(self.ctx.errors.seal(barrier.epoch)?);
-        for write in writes {
-            self.ctx.reader.store().write(barrier.epoch, write)?;
+        if self.ctx.is_cancelled() {
+            self.ctx.reader.discard_files();
         }
-        Ok(())
+        self.ctx.reader.write(barrier.epoch, writes).await
     }
 
     /// Edges that a barrier adds to this shard: they carry what comes after it.

@@ -139,6 +139,10 @@ const HELP: &[(&str, &str)] = &[
     ),
     ("eddyline_operator_rows_in_total", "Number of input rows, by job and operator"),
     ("eddyline_operator_rows_out_total", "Number of output rows, by job and operator"),
+    (
+        "eddyline_operator_spilled_bytes_total",
+        "Bytes of input that operators have sorted in temporary files, by job",
+    ),
     ("eddyline_panics_total", "Number of panics in statements, shards and background tasks"),
     (
         "eddyline_prepared_plan_evictions_total",

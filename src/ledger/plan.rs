@@ -101,6 +101,26 @@ impl MemoryPlan {
         self.limit / 64
     }
 
+    /// What the shards of one operator hold of an epoch's input. The rest spills.
+    pub fn epoch_input_bytes(self, is_near_limit: bool) -> usize {
+        self.limit / if is_near_limit { 32 } else { 8 }
+    }
+
+    /// The parts in which they take it back. Closing a part makes several copies of it.
+    pub fn epoch_part_bytes(self) -> usize {
+        self.limit / 32
+    }
+
+    /// What one job may spill in one epoch. It ends a runaway join, for which writers wait.
+    pub fn epoch_spill_bytes(self) -> usize {
+        self.limit.saturating_mul(8)
+    }
+
+    /// The state that the shards of one operator read between two checkpoints, and keep.
+    pub fn state_load_bytes(self) -> usize {
+        self.limit / 16
+    }
+
     /// What all backfills read between two checkpoints. Operators hold several copies of a row.
     pub fn backfill_bytes(self, is_near_limit: bool) -> usize {
         self.limit / if is_near_limit { 128 } else { 32 }

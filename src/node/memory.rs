@@ -43,7 +43,7 @@ pub(crate) async fn watch(worker: StreamWorker, limit: u64) {
             clock::sleep(TICK / samples).await;
             let now = resident_bytes().unwrap_or(0);
             let expected = now + now.saturating_sub(last) * u64::from(samples);
-            state.set_exceeded(Some(limit).filter(|limit| expected > *limit));
+            state.note_process(now, expected, limit);
             let is_near_limit = now + 3 * headroom > limit;
             backfills.set_limit(MemoryPlan::new(limit).backfill_bytes(is_near_limit) as u64);
             if backfills.is_in_use() {

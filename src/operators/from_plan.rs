@@ -18,6 +18,7 @@ use super::models::vector_index::VectorIndexWriter;
 use super::ordered::OrderedOperator;
 use super::recursion::{RecursionOperator, RecursiveTerm, TermStep, with_round_column};
 use super::sink::{SinkLogProgress, SinkLogWriter};
+use super::spilling::SpillingOperator;
 use super::time::derive::DeriveWatermarks;
 use super::time::expiry::ExpiringOperator;
 use super::time::filter::DynamicFilter;
@@ -193,7 +194,7 @@ pub fn chain_operator(
             Box::new(HistoryOperator::new(history, input, output, spec.table(history.state)?)?)
         }
     };
-    spec.expiring(operator, &node.kind.tables())
+    Ok(SpillingOperator::wrap(node.id, spec.expiring(operator, &node.kind.tables())?))
 }
 
 impl ShardSpec<'_> {
@@ -274,7 +275,8 @@ pub fn head_operator(
         FragmentHead::Join(join) => {
             let operator =
                 Box::new(HashJoin::new(join, fragment.head_schema.clone(), &|id| spec.table(id))?);
-            Some(spec.expiring(operator, &fragment.head.tables())?)
+            let operator = spec.expiring(operator, &fragment.head.tables())?;
+            Some(SpillingOperator::wrap(fragment.head_id, operator))
         }
         FragmentHead::DynamicFilter(filter) => {
             Some(spec.dynamic_filter(filter, &fragment.head_schema)?)
@@ -288,9 +290,9 @@ pub fn head_operator(
             })?))
         }
         FragmentHead::IndexJoin(join) => {
-            Some(Box::new(IndexJoin::new(join, spec.upstream, &fragment.head_schema, &|id| {
-                spec.table(id)
-            })?))
+            let tables = |id| spec.table(id);
+            let operator = IndexJoin::new(join, spec.upstream, &fragment.head_schema, &tables)?;
+            Some(SpillingOperator::wrap(fragment.head_id, Box::new(operator)))
         }
         FragmentHead::Cdc(node) => Some(Box::new(crate::cdc::CdcOperator::new(
             node,

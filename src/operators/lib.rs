@@ -3,7 +3,8 @@
 //! Reading order: [`operator`] (the contract), [`from_plan`] (from plan to operator), [`linear`]
 //! (filter, project, row id, blackhole), [`expand`] (several rows of one), [`agg`], [`join`],
 //! [`ordered`], [`recursion`], [`materialize`], [`sink`], [`backfill`], [`time`], [`models`],
-//! [`external`], [`functions`]; below them [`state`] (hash tables, row arenas, table writes) and
+//! [`external`], [`functions`]; around them [`spilling`] (epochs larger than memory); below them
+//! [`state`] (hash tables, row arenas, table writes) and
 //! [`row_errors`].
 
 pub mod agg;
@@ -25,6 +26,7 @@ pub mod ordered;
 pub mod recursion;
 pub mod row_errors;
 pub mod sink;
+pub mod spilling;
 pub mod state;
 pub mod time;
 
@@ -33,7 +35,8 @@ pub use eddyline_hnsw::SharedSegments;
 pub use external::queue::CallQueue;
 pub use from_plan::{ShardSpec, chain_operator, head_operator};
 pub use operator::{
-    IngestEvent, OpContext, Operator, OperatorStep, ScanCredit, StateRequest, StateRows,
+    IngestEvent, MemoryAllowance, OpContext, Operator, OperatorStep, ScanCredit, StateRequest,
+    StateRows,
 };
 pub use row_errors::nullable;
 pub use sink::SinkLogProgress;

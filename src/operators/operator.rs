@@ -1,5 +1,6 @@
 //! The operator trait and its contract with the task that drives it.
 
+use crate::spilling::{DivisibleInput, SpilledInput};
 use crate::time::expiry::ExpiryRule;
 use arrow::array::{BinaryArray, RecordBatch};
 use eddyline_protocol::TableWrite;
@@ -93,8 +94,28 @@ pub enum StateRequest {
         /// The columns of the answer.
         columns: Vec<usize>,
     },
+    /// Another request, of whose answer only the first part is supplied. It ends an earlier one of
+    /// the same table.
+    FirstPage(TableId, Box<StateRequest>),
+    /// The next part of that answer, unless the last one has come. It must be requested before the
+    /// shard passes its next barrier.
+    NextPage(TableId),
+    /// Adds rows with distinct keys to a temporary file. Answered by no `supply`.
+    SpillInput(SpilledInput, Vec<(BinaryArray, RecordBatch)>),
+    /// The next of those rows in key order, with their keys. Answered by one `supply`.
+    ReadInput(SpilledInput),
+    /// During a barrier, writes state to temporary files. The shard's later reads see it, and later
+    /// writes replace it. Answered by no `supply`.
+    SpillState(Vec<TableWrite>),
     /// Waits a short while for a function's results. Answered by no `supply`.
     Function(std::sync::Arc<crate::functions::channel::FunctionChannel>),
+}
+
+impl StateRequest {
+    /// This read of a table, [in pages](StateRequest::FirstPage).
+    pub fn paged(self, table: TableId) -> Self {
+        StateRequest::FirstPage(table, Box::new(self))
+    }
 }
 
 /// The answer to a `StateRequest`.
@@ -122,15 +143,34 @@ pub struct OpContext {
     pub watermarks: Vec<Watermark>,
     /// Time has changed state or output without any input, so a checkpoint must follow.
     pub is_changed: bool,
-    /// The memory limit in bytes, if the process exceeds it or is projected to within half a
-    /// second.
+    /// The memory limit in bytes, if the process exceeds it, or the job's changes are more than it
+    /// can hold.
     pub exceeded_memory_limit: Option<u64>,
+    pub allowance: MemoryAllowance,
     /// When the last barrier reached the operator, in microseconds since 1970.
     pub now_micros: u64,
     /// During a barrier: its job is still reading a snapshot, so nobody reads the output before the
     /// next checkpoint.
     pub is_backfilling: bool,
     pub scan: ScanCredit,
+}
+
+/// What one operator of one shard may hold beyond its cache, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct MemoryAllowance {
+    /// Of an epoch's input. The rest [spills](crate::spilling).
+    pub input_bytes: usize,
+    /// One part of an input that has spilled.
+    pub part_bytes: usize,
+    /// Of the state that it reads between two checkpoints. The rest is not kept.
+    pub load_bytes: usize,
+}
+
+impl Default for MemoryAllowance {
+    /// Without limits.
+    fn default() -> Self {
+        MemoryAllowance { input_bytes: usize::MAX, part_bytes: usize::MAX, load_bytes: usize::MAX }
+    }
 }
 
 /// What a backfill may read, and what it has read.
@@ -211,6 +251,11 @@ pub trait Operator: Send {
     /// table; if not, the caller sweeps it afterwards.
     fn expire(&mut self, _rule: &ExpiryRule<'_>) -> Result<bool> {
         Ok(false)
+    }
+
+    /// Set if it can take an epoch in parts, each of which ends with a spill barrier.
+    fn divisible(&mut self) -> Option<&mut dyn DivisibleInput> {
+        None
     }
 
     /// Observes an event of the shard's input.

@@ -6,11 +6,14 @@
 //! The log is a singleton, so positions are totally ordered.
 
 use crate::arrivals::ArrivalTimes;
+use crate::spilling::{DivisibleInput, SuspendedEpoch};
 use crate::state::consolidation::{ConsolidatedChunk, ConsolidatedRow};
 use crate::state::write::StateTable;
 use crate::time::derive::CompiledBound;
 use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows};
-use arrow::array::{ArrayRef, AsArray, Int16Array, Int64Array, UInt32Array, new_null_array};
+use arrow::array::{
+    ArrayRef, AsArray, BinaryArray, Int16Array, Int64Array, UInt32Array, new_null_array,
+};
 use arrow::datatypes::{Int64Type, SchemaRef};
 use eddyline_protocol::error_record::MAX_RECORDS_PER_EPOCH;
 use eddyline_protocol::plan::{SinkLog, SinkMode, change};
@@ -278,20 +281,19 @@ impl SinkLogWriter {
         if self.mode == SinkMode::Puts {
             changes = vec![change::PUT; picks.len()];
         }
-        if self
-            .rows
-            .desc
-            .key
-            .iter()
-            .any(|key| eddyline_types::key::has_variants(self.schema.field(key.column).data_type()))
-        {
-            // The target may take a deleted key and a new one for equal, such as 1 day and 24
-            // hours.
+        if self.has_key_variants() {
             let (deletes, others): (Vec<_>, Vec<_>) =
                 picks.into_iter().zip(changes).partition(|(_, kind)| *kind == change::DELETE);
             (picks, changes) = deletes.into_iter().chain(others).unzip();
         }
         self.append_picked(&net.rows, &picks, changes, cx)
+    }
+
+    /// Whether the target may take a deleted key and a new one for equal, such as 1 day and 24
+    /// hours.
+    fn has_key_variants(&self) -> bool {
+        let mut types = self.rows.desc.key.iter().map(|key| self.schema.field(key.column));
+        types.any(|field| eddyline_types::key::has_variants(field.data_type()))
     }
 
     /// Publishes the event times if all rows so far are in the log.
@@ -407,6 +409,11 @@ impl Operator for SinkLogWriter {
         self.note_event_times(cx)
     }
 
+    fn divisible(&mut self) -> Option<&mut dyn DivisibleInput> {
+        // With such keys, all deletions must precede all other changes.
+        if self.mode != SinkMode::Appends && self.has_key_variants() { None } else { Some(self) }
+    }
+
     fn next_timer(&self) -> Option<u64> {
         self.truncates_at
     }
@@ -421,5 +428,16 @@ impl Operator for SinkLogWriter {
 
     fn memory_bytes(&self) -> usize {
         self.changes.iter().map(Chunk::size_bytes).sum()
+    }
+}
+
+impl DivisibleInput for SinkLogWriter {
+    fn part_keys(&self, _port: usize, chunk: &Chunk) -> Result<Option<BinaryArray>> {
+        let keys = || self.rows.keys(chunk.batch().columns(), chunk.num_rows());
+        (self.mode != SinkMode::Appends).then(keys).transpose()
+    }
+
+    fn suspend(&mut self) -> Result<SuspendedEpoch> {
+        Ok(SuspendedEpoch::returning(0, &mut self.changes))
     }
 }

@@ -166,7 +166,9 @@ class Round:
         )
         self.variables = {
             "EDDYLINE_BACKFILL_ROWS": rng.choice(["3", "16", "4096"]),
-            "EDDYLINE_FAILPOINTS": rng.choice(["", "actors_evict=error"]),
+            "EDDYLINE_FAILPOINTS": rng.choice(
+                ["", "actors_evict=error;actors_spill_early=error"]
+            ),
         }
         self.server = Server(folder, **self.variables)
         self.oracles = [sqlite3.connect(":memory:")]

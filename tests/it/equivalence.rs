@@ -1,9 +1,9 @@
 //! Random materialized views must equal their queries after every change, in the batch engine and
 //! in PostgreSQL.
 //!
-//! Some views are created during writes, and the server is killed at random. Half of the seeds use
-//! a parallelism that does not divide the vnodes, and backfill pages of three rows, so that
-//! backfills span barriers.
+//! Some views are created during writes, and the server is killed at random. A third of the seeds
+//! use a parallelism that does not divide the vnodes, and backfill pages of three rows, so that
+//! backfills span barriers. In another third, state is evicted and every epoch spills.
 //!
 //! A failure prints its seed. `EDDYLINE_SEED=n` repeats it and prints its statements; `n..m` runs a
 //! range. `EDDYLINE_VIEWS=n` compares that many views with PostgreSQL.
@@ -28,24 +28,26 @@ const RESTART_PERCENT: u32 = 2;
 struct RestartableServer {
     dir: tempfile::TempDir,
     flags: &'static [&'static str],
+    fail_points: &'static str,
     /// The server and two clients.
     running: Option<(TestServer, Client, Client)>,
 }
 
 impl RestartableServer {
-    fn new(flags: &'static [&'static str]) -> Self {
+    fn new(flags: &'static [&'static str], fail_points: &'static str) -> Self {
         // The property is about results, not about disks: memory-backed files make fsync cheap.
         let fast = std::path::Path::new("/dev/shm");
         let dir = if fast.is_dir() { tempfile::tempdir_in(fast) } else { tempfile::tempdir() }
             .expect("a directory");
-        RestartableServer { dir, flags, running: None }
+        RestartableServer { dir, flags, fail_points, running: None }
     }
 
     async fn restart(&mut self) {
         if let Some((server, ..)) = self.running.take() {
             server.kill_hard();
         }
-        let server = TestServer::start_with(self.dir.path(), self.flags, &[]);
+        let variables = [("EDDYLINE_FAILPOINTS", self.fail_points)];
+        let server = TestServer::start_with(self.dir.path(), self.flags, &variables);
         let (first, second) = (server.connect().await, server.connect().await);
         self.running = Some((server, first, second));
     }
@@ -278,8 +280,9 @@ async fn random_views_equal_those_of_postgres() {
 
 async fn check_views(count: usize, reference: Option<&Client>) {
     let mut instances = [
-        RestartableServer::new(&[]),
-        RestartableServer::new(&["--parallelism", "3", "--backfill-rows", "3"]),
+        RestartableServer::new(&[], ""),
+        RestartableServer::new(&["--parallelism", "3", "--backfill-rows", "3"], ""),
+        RestartableServer::new(&[], "actors_spill_early=error;actors_evict=error"),
     ];
     for instance in &mut instances {
         instance.restart().await;
@@ -301,7 +304,7 @@ async fn check_views(count: usize, reference: Option<&Client>) {
     let mut compared = 0;
     let mut failures = Vec::new();
     for seed in seeds {
-        match one_seed(&mut instances[seed as usize % 2], reference, seed, trace).await {
+        match one_seed(&mut instances[seed as usize % 3], reference, seed, trace).await {
             Ok(n) => compared += n,
             Err(failure) => {
                 failures.push(failure);

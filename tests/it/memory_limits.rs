@@ -93,7 +93,7 @@ async fn views_stream_what_they_do_not_keep() {
 async fn a_view_that_cannot_hold_its_rows_fails_alone() {
     for query in [
         "SELECT id, generate_series(1, n) FROM t",
-        "SELECT id, repeat('x', n) FROM t",
+        "SELECT id, repeat('x', n * 10) FROM t",
         "SELECT id, repeat('x', n * 5000) FROM t",
     ] {
         LimitedServer::start()
@@ -106,7 +106,7 @@ async fn a_view_that_cannot_hold_its_rows_fails_alone() {
     run(
         &limited.client,
         "CREATE TABLE u (id INT PRIMARY KEY, n INT); CREATE MATERIALIZED VIEW v AS SELECT id, \
-         repeat('x', n) FROM u",
+         repeat('x', n * 10) FROM u",
     )
     .await;
     run(&limited.client, "INSERT INTO u SELECT * FROM t").await;
@@ -131,31 +131,29 @@ async fn windows_that_repeat_large_values_are_refused() {
 
 #[tokio::test]
 #[cfg_attr(debug_assertions, ignore = "needs a release build")]
-async fn a_join_that_multiplies_a_wide_row_is_refused() {
-    for join in [
-        "JOIN b USING (n)",
-        "CROSS JOIN b",
-        "ASOF JOIN b ON t.n >= b.n",
-        "JOIN b FOR SYSTEM_TIME AS OF PROCTIME() ON t.n = b.n",
+async fn a_view_spills_the_copies_of_a_wide_row() {
+    let limited = LimitedServer::start().await;
+    run(
+        &limited.client,
+        "CREATE TABLE b (n INT PRIMARY KEY, s TEXT); INSERT INTO b VALUES (200000, \
+         repeat('x', 200000))",
+    )
+    .await;
+    for query in [
+        "SELECT id, repeat('x', n) AS s FROM t",
+        "SELECT id, s FROM t JOIN b USING (n)",
+        "SELECT id, s FROM t CROSS JOIN b",
+        "SELECT id, s FROM t ASOF JOIN b ON t.n >= b.n",
     ] {
-        let limited = LimitedServer::start().await;
-        run(
-            &limited.client,
-            "CREATE TABLE b (n INT PRIMARY KEY, s TEXT); INSERT INTO b VALUES (200000, \
-             repeat('x', 500000))",
-        )
-        .await;
-        assert_eq!(
-            refused(
-                &limited.client,
-                &format!("CREATE MATERIALIZED VIEW v AS SELECT id, s FROM t {join}")
-            )
-            .await
-            .0,
-            "53200",
-            "{join}"
-        );
+        let total = "SELECT sum(octet_length(s)) FROM v";
+        limited
+            .gives(&format!("CREATE MATERIALIZED VIEW v AS {query}; {total}"), "800000000")
+            .await;
+        run(&limited.client, "DROP MATERIALIZED VIEW v").await;
     }
+    let temporal = "CREATE MATERIALIZED VIEW v AS SELECT id, s FROM t JOIN b FOR SYSTEM_TIME AS OF \
+                    PROCTIME() ON t.n = b.n";
+    assert_eq!(refused(&limited.client, temporal).await.0, "53200");
 }
 
 #[tokio::test]

@@ -228,6 +228,7 @@ impl ShardRegistry {
             is_cancelled: Arc::new(AtomicBool::new(false)),
             memory: self.memory.clone(),
             group: None,
+            local_shards: count.min(self.host().threads()).max(1) as usize,
         }
     }
 

@@ -100,6 +100,7 @@ async fn shard_context() -> ShardContext {
     job.graph.tables.iter().for_each(|t| store.register(t));
     ShardContext {
         group: None,
+        local_shards: 1,
         memory: crate::memory::StateMemory::new(u64::MAX),
         outputs: ShardOutputs::default(),
         reader: StateReader::new(store, tables, 0..256, true, Epoch::ZERO),

@@ -7,6 +7,7 @@
 
 use super::{CHANGED_AT, FLAGS, HashAgg, PERSISTED, USED};
 use crate::StateRequest;
+use crate::spilling::{DivisibleInput, SuspendedEpoch};
 use crate::state::eviction::EvictionOrder;
 use crate::state::write::StateTable;
 use arrow::array::{Array, ArrayRef, BinaryArray, RecordBatch};
@@ -154,5 +155,23 @@ impl HashAgg {
         self.calls.sets.iter_mut().for_each(|sets| sets.keep(kept));
         self.calls.compact(self.keys.words_mut(), true);
         (self.dirty, self.old, self.changed) = Default::default();
+    }
+}
+
+impl DivisibleInput for HashAgg {
+    fn part_keys(&self, _port: usize, chunk: &Chunk) -> Result<Option<BinaryArray>> {
+        let columns = Vec::from_iter(self.group.iter().map(|at| chunk.column(*at).clone()));
+        self.table.keys(&columns, chunk.num_rows()).map(Some)
+    }
+
+    fn suspend(&mut self) -> Result<SuspendedEpoch> {
+        let mut epoch = SuspendedEpoch::default();
+        for slots in self.dirty.chunks(GROUPS_PER_READ) {
+            epoch.add_open_keys(0, &self.table.keys(&self.keys.key_columns(slots)?, slots.len())?);
+        }
+        for (port, chunk) in self.waiting.chunks() {
+            self.part_keys(*port, chunk)?.inspect(|keys| epoch.add_open_keys(0, keys));
+        }
+        Ok(epoch)
     }
 }

@@ -28,6 +28,7 @@ mod window_close;
 
 pub use partial::PartialAgg;
 
+use super::spilling::DivisibleInput;
 use super::state::deferred_chunks::DeferredChunks;
 use super::state::keys::KeyTable;
 use super::state::write::StateTable;
@@ -486,6 +487,10 @@ impl Operator for HashAgg {
 
     fn expire(&mut self, rule: &ExpiryRule<'_>) -> Result<bool> {
         self.expire_groups(rule)
+    }
+
+    fn divisible(&mut self) -> Option<&mut dyn DivisibleInput> {
+        if self.is_global() { None } else { Some(self) }
     }
 
     fn state_rows(&self) -> usize {

@@ -1,22 +1,39 @@
 //! Cache misses and eviction for joins. A key is resident with all stored rows of a side, or with
 //! none.
 //!
-//! An inner join needs only the other side to insert a row. Such a blind write stays in memory
-//! until the next checkpoint. Otherwise a large side would be read again and again just to add to
-//! it.
+//! A change needs only the rows of the other side. Such a blind write stays in memory until the next
+//! checkpoint, as a difference from the stored rows. Otherwise a large side would be read again and
+//! again just to change it. A padded side is loaded together with the other, for its match counts.
 //!
 //! Chunks with non-resident keys are deferred until enough rows accumulate or the barrier arrives,
-//! and their keys are then read in one batch. Changes since the last checkpoint are always
-//! resident, because the tables do not have them yet.
+//! and their keys are then read in one batch. If that is too large, it is [joined in
+//! pages](super::paged) instead. Changes since the last checkpoint are always resident, because the
+//! tables do not have them yet.
 
-use super::{HEADS, HashJoin};
-use crate::StateRequest;
+use super::{HEADS, HashJoin, PAIRS};
+use crate::spilling::{DivisibleInput, SuspendedEpoch};
 use crate::state::column::NIL;
+use crate::{OpContext, OperatorStep, StateRequest, StateRows};
+use arrow::array::BinaryArray;
+use eddyline_types::chunk::slice_bytes;
 use eddyline_types::key::sorted;
 use eddyline_types::{Chunk, Result};
+use std::collections::VecDeque;
 
 /// Rows of each side that are read when the shard starts: smaller tables are all in memory.
 const FIRST_ROWS: usize = 1 << 16;
+/// A band join may load this many times as much, because pages have no interval index.
+const BAND_LOAD_FACTOR: usize = 8;
+
+/// The read of the keys that deferred chunks need. Its rows become resident only if all of them fit.
+pub(super) struct KeyLoad {
+    chunks: Vec<(usize, Chunk)>,
+    /// By side.
+    slots: [Vec<u32>; 2],
+    /// By side: it has further pages.
+    has_pages: [bool; 2],
+    pages: VecDeque<StateRows>,
+}
 
 impl HashJoin {
     /// The first rows of both sides, or all.
@@ -51,29 +68,31 @@ impl HashJoin {
         Ok(slots)
     }
 
-    /// The sides whose stored rows a chunk needs.
-    fn needed_sides(&self, port: usize, chunk: &Chunk) -> [bool; 2] {
-        let is_plain = self.sides.iter().all(|side| side.matched.is_none() && side.band.is_none());
-        let is_blind = is_plain && self.sides[port].has_stream_key && chunk.weights().is_none();
-        [0, 1].map(|side| side != port || !is_blind)
-    }
-
-    fn is_unread(&self, slot: u32, side: usize) -> bool {
+    pub(super) fn is_unread(&self, slot: u32, side: usize) -> bool {
         self.unread.get(slot as usize).is_some_and(|sides| sides[side])
     }
 
     /// Whether a chunk can be joined without a read.
-    pub(super) fn is_resident(&self, port: usize, chunk: &Chunk, slots: &[u32]) -> bool {
-        let needed = self.needed_sides(port, chunk);
+    pub(super) fn is_resident(&self, port: usize, slots: &[u32]) -> bool {
         self.known.all()
-            || self.known.has(slots)
-                && (0..2).all(|side| {
-                    !needed[side] || !slots.iter().any(|slot| self.is_unread(*slot, side))
-                })
+            || self.known.has(slots) && !slots.iter().any(|slot| self.is_unread(*slot, 1 - port))
+    }
+
+    /// Requests the first page of the stored rows of distinct keys.
+    pub(super) fn read_keys(&self, side: usize, slots: &[u32]) -> Result<StateRequest> {
+        let table = self.sides[side].table();
+        let (prefixes, _) =
+            sorted(&table.codec.encode(&self.keys.key_columns(slots)?, slots.len())?)?;
+        Ok(StateRequest::Prefixes { table: table.desc.id, prefixes }.paged(table.desc.id))
+    }
+
+    fn may_load(&self, cx: &OpContext) -> bool {
+        let has_band = self.sides.iter().any(|side| side.band.is_some());
+        self.loaded_bytes / if has_band { BAND_LOAD_FACTOR } else { 1 } <= cx.allowance.load_bytes
     }
 
     /// Requests the rows that the deferred chunks need.
-    pub(super) fn request_state(&mut self) -> Result<Vec<StateRequest>> {
+    pub(super) fn request_state(&mut self, cx: &OpContext) -> Result<Vec<StateRequest>> {
         let chunks = self.waiting.take();
         let mut wanted = [Vec::new(), Vec::new()];
         for (port, chunk) in &chunks {
@@ -84,23 +103,71 @@ impl HashJoin {
                 // A key that gets no rows is removed at the next checkpoint.
                 self.vacant.push(slot);
             }
-            let needed = self.needed_sides(*port, chunk);
-            for side in (0..2).filter(|side| needed[*side]) {
-                wanted[side].extend(
-                    slots
-                        .iter()
-                        .copied()
-                        .filter(|slot| std::mem::take(&mut self.unread[*slot as usize][side])),
-                );
+            let needs_own = self.sides[1 - port].matched.is_some();
+            for side in (0..2).filter(|side| side != port || needs_own) {
+                let take = |slot: &u32| std::mem::take(&mut self.unread[*slot as usize][side]);
+                wanted[side].extend(slots.iter().copied().filter(take));
             }
         }
-        self.ready.extend(chunks);
-        let request = |(side, slots): (&super::JoinSideState, Vec<u32>)| {
-            let (prefixes, _) =
-                sorted(&side.table().codec.encode(&self.keys.key_columns(&slots)?, slots.len())?)?;
-            Ok(StateRequest::Prefixes { table: side.table().desc.id, prefixes })
-        };
-        self.sides.iter().zip(wanted).filter(|(_, slots)| !slots.is_empty()).map(request).collect()
+        let has_pages = [0, 1].map(|side| !wanted[side].is_empty());
+        let sides = (0..2).filter(|side| has_pages[*side] && self.may_load(cx));
+        let requests = sides.map(|side| self.read_keys(side, &wanted[side])).collect();
+        self.key_load = Some(KeyLoad { chunks, slots: wanted, has_pages, pages: VecDeque::new() });
+        requests
+    }
+
+    pub(super) fn take_key_page(&mut self, side: usize, rows: StateRows) {
+        self.loaded_bytes += slice_bytes(&rows.rows);
+        if let Some(load) = &mut self.key_load {
+            load.has_pages[side] = !rows.last;
+            load.pages.extend(Some(rows).filter(|page| page.rows.num_rows() > 0));
+        }
+    }
+
+    /// The next step of a read. `None`: there is none, or its chunks can be joined now.
+    pub(super) fn continue_load(&mut self, cx: &mut OpContext) -> Result<Option<OperatorStep>> {
+        let Some(mut load) = self.key_load.take() else { return Ok(None) };
+        if load.has_pages == [false; 2] {
+            let Some(page) = load.pages.pop_front() else {
+                self.ready.extend(load.chunks);
+                return Ok(None);
+            };
+            self.load(&page, cx)?;
+            self.key_load = Some(load);
+            return Ok(Some(OperatorStep::Again));
+        }
+        if !self.may_load(cx) {
+            for (side, slots) in load.slots.iter().enumerate() {
+                slots.iter().for_each(|slot| self.unread[*slot as usize][side] = true);
+            }
+            return self.join_in_pages(load.chunks).map(|()| None);
+        }
+        let sides = self.sides.iter().zip(load.has_pages).filter(|(_, has_pages)| *has_pages);
+        let requests =
+            sides.map(|(side, _)| StateRequest::NextPage(side.table().desc.id)).collect();
+        self.key_load = Some(load);
+        Ok(Some(OperatorStep::Need(requests)))
+    }
+
+    /// Prepares the blind writes for a checkpoint. With a stream key a retraction deletes its row.
+    /// Without one, the stored weights are requested, to be added to theirs.
+    pub(super) fn settle_blind_writes(&mut self) -> Result<Vec<StateRequest>> {
+        self.blind.sort_unstable();
+        self.blind.dedup();
+        let mut requests = Vec::new();
+        for port in 0..2 {
+            let keys = self.blind.iter().filter(|key| key.1 == port && self.is_unread(key.0, port));
+            let rows = keys.flat_map(|(slot, _)| self.sides[port].chain(self.keys.record(*slot)));
+            let (mut rows, side) = (Vec::from_iter(rows), &mut self.sides[port]);
+            if side.has_stream_key {
+                rows.retain(|row| side.rows.weight(*row) < 0);
+                rows.into_iter().for_each(|row| side.rows.mark_tombstone(row));
+            } else if !rows.is_empty() {
+                let (keys, _) = sorted(&side.table_keys(&rows)?)?;
+                requests.push(StateRequest::Get { table: side.table().desc.id, keys });
+            }
+        }
+        Ok(requests)
     }
 
     /// Remembers the keys that are about to get blind writes.
@@ -172,5 +239,24 @@ impl HashJoin {
         if self.sides[port].matched.is_some() {
             self.loaded[port].extend(numbers.iter().filter(|n| **n != NIL));
         }
+    }
+}
+
+impl DivisibleInput for HashJoin {
+    fn part_keys(&self, port: usize, chunk: &Chunk) -> Result<Option<BinaryArray>> {
+        self.sides[port].table().keys(chunk.batch().columns(), chunk.num_rows()).map(Some)
+    }
+
+    fn suspend(&mut self) -> Result<SuspendedEpoch> {
+        let mut epoch = SuspendedEpoch::default();
+        for (port, side) in self.sides.iter().enumerate().filter(|(_, side)| side.replaces_rows()) {
+            for rows in side.rows.changed().chunks(PAIRS) {
+                epoch.add_open_keys(port, &side.table_keys(rows)?);
+            }
+            for (_, chunk) in self.waiting.chunks().iter().filter(|(of, _)| *of == port) {
+                self.part_keys(port, chunk)?.inspect(|keys| epoch.add_open_keys(port, keys));
+            }
+        }
+        Ok(epoch)
     }
 }

@@ -9,6 +9,7 @@ use super::streamed::StreamedTable;
 use super::{PAIRS, overflow, positions};
 use crate::linear::{FilterOperator, ProjectOperator};
 use crate::materialize::KeyedMaterializer;
+use crate::spilling::{DivisibleInput, SuspendedEpoch};
 use crate::state::column::NIL;
 use crate::state::keys::KeyTable;
 use crate::state::write::StateTable;
@@ -87,6 +88,8 @@ struct ProbeRows {
     order: Vec<u32>,
     /// How many of them were looked up.
     requested: usize,
+    /// The last lookup has further pages.
+    has_pages: bool,
     /// How many rows were padded.
     padded: usize,
     is_matched: Vec<bool>,
@@ -200,6 +203,7 @@ impl IndexJoin {
             prefixes,
             order,
             requested: 0,
+            has_pages: false,
             padded: 0,
         });
         let LookupTable::Backfilled(streamed) = &mut self.stored else { return Ok(()) };
@@ -219,6 +223,7 @@ impl IndexJoin {
             are_keys: self.node.sides[0].keys.len() == self.table.desc.key.len(),
             columns: self.node.columns.clone(),
         }
+        .paged(self.table.desc.id)
     }
 
     /// Columns of pairs, by their positions in the left side followed by the right side.
@@ -334,6 +339,9 @@ impl IndexJoin {
             }
             return Ok(Some(step));
         }
+        if probes.has_pages {
+            return Ok(Some(OperatorStep::Need(vec![StateRequest::NextPage(self.table.desc.id)])));
+        }
         if probes.requested < probes.order.len() {
             return Ok(Some(OperatorStep::Need(vec![self.request_state(probes)])));
         }
@@ -409,12 +417,18 @@ impl Operator for IndexJoin {
             LookupTable::Backfilled(streamed) => streamed.unchanged(&rows.rows)?,
             LookupTable::Current | LookupTable::Private(_) => rows.rows,
         };
+        self.probes.iter_mut().for_each(|probes| probes.has_pages = !rows.last);
         self.add_found(found, cx)
     }
 
     fn barrier(&mut self, barrier: &Barrier, cx: &mut OpContext) -> Result<()> {
         self.barrier = Some(barrier.clone()).filter(|barrier| barrier.kind != BarrierKind::Initial);
         if self.barrier.is_none() || self.input.is_empty() { Ok(()) } else { self.begin(cx) }
+    }
+
+    fn divisible(&mut self) -> Option<&mut dyn DivisibleInput> {
+        // Each lookup in a backfilled table needs all of the epoch's changes to it.
+        if matches!(self.stored, LookupTable::Backfilled(_)) { None } else { Some(self) }
     }
 
     fn memory_bytes(&self) -> usize {
@@ -424,5 +438,25 @@ impl Operator for IndexJoin {
             LookupTable::Private(writer) => writer.memory_bytes(),
         };
         stored + self.input.iter().map(Chunk::size_bytes).sum::<usize>()
+    }
+}
+
+/// The lookups come first, so they see a private table as it was before the epoch.
+impl DivisibleInput for IndexJoin {
+    fn part_keys(&self, port: usize, chunk: &Chunk) -> Result<Option<BinaryArray>> {
+        match (port, &self.stored) {
+            (1, LookupTable::Private(writer)) => writer.part_keys(0, chunk),
+            _ => Ok(None),
+        }
+    }
+
+    fn suspend(&mut self) -> Result<SuspendedEpoch> {
+        let mut epoch = SuspendedEpoch::default();
+        if let LookupTable::Private(writer) = &mut self.stored {
+            epoch
+                .returned
+                .extend(writer.suspend()?.returned.into_iter().map(|(_, rows)| (1, rows)));
+        }
+        Ok(epoch)
     }
 }

@@ -5,7 +5,8 @@
 //! number of pairs per step. The output is therefore dA x B + A x dB + dA x dB for any order of
 //! chunks. Both sides share one key table, so insert and probe need one lookup. Reading order:
 //! [`side`] (a side's rows), [`pairs`] (candidates and the condition), [`cache_miss`] (non-resident
-//! keys), [`band`] (interval index), [`skew`] (hot keys). A join over shared tables is [`index`].
+//! keys), [`paged`] (keys larger than memory), [`band`] (interval index), [`skew`] (hot keys). A
+//! join over shared tables is [`index`].
 //!
 //! Outer sides: a row's match count is the sum of the weights of the rows that match it; while it
 //! is not positive, the row is output with NULLs, times its weight. That is a function of the two
@@ -15,6 +16,9 @@
 mod band;
 mod cache_miss;
 mod index;
+mod match_counts;
+mod output;
+mod paged;
 pub(crate) mod pairs;
 mod side;
 mod skew;
@@ -22,6 +26,7 @@ mod streamed;
 
 pub use index::IndexJoin;
 
+use super::spilling::DivisibleInput;
 use super::state::arena::split_weights;
 use super::state::column::NIL;
 use super::state::deferred_chunks::DeferredChunks;
@@ -37,6 +42,7 @@ use band::BandIndex;
 use eddyline_protocol::plan::{JoinKind, JoinNode};
 use eddyline_protocol::{Barrier, TableDesc};
 use eddyline_types::{Chunk, Error, Result, TableId};
+use output::{JoinOutput, UnpairedOutput};
 use pairs::{CandidatePairs, ProbeCursor, ResidualPredicate};
 use side::{HEADS, JoinSideState};
 use skew::SkewDetector;
@@ -58,66 +64,8 @@ struct ProbeChunk {
     cursor: ProbeCursor,
     /// Match count, so far, of the row at the cursor.
     partial: i64,
-}
-
-/// When a row is emitted on its own, without a partner.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum UnpairedOutput {
-    /// The row while it matches nothing: outer joins pad it, anti joins keep it.
-    Unmatched,
-    /// The row while it matches something: semi joins.
-    Matched,
-    /// The row always, with a mark.
-    Marked,
-}
-
-/// Output rows as positions in the chunk and row numbers in the other side; `NIL` means NULL
-/// padding.
-struct JoinOutput {
-    own: Vec<u32>,
-    other: Vec<u32>,
-    weights: Vec<i64>,
-    /// Empty unless rows are marked.
-    marks: Vec<bool>,
-    unpaired: UnpairedOutput,
-}
-
-impl JoinOutput {
-    fn new(unpaired: UnpairedOutput) -> Self {
-        JoinOutput {
-            own: Vec::new(),
-            other: Vec::new(),
-            weights: Vec::new(),
-            marks: Vec::new(),
-            unpaired,
-        }
-    }
-
-    fn push(&mut self, own: u32, other: u32, weight: i64) {
-        self.own.push(own);
-        self.other.push(other);
-        self.weights.push(weight);
-    }
-
-    /// Emits the unpaired output of a row whose match status is known.
-    fn settled(&mut self, own: u32, other: u32, matches: bool, weight: i64) {
-        match self.unpaired {
-            UnpairedOutput::Unmatched if matches => {}
-            UnpairedOutput::Matched if !matches => {}
-            UnpairedOutput::Unmatched | UnpairedOutput::Matched => self.push(own, other, weight),
-            UnpairedOutput::Marked => {
-                self.push(own, other, weight);
-                self.marks.push(matches);
-            }
-        }
-    }
-
-    /// A row of the other side that began or ceased to match.
-    fn match_changed(&mut self, other: u32, matches: bool, weight: i64) -> Result<()> {
-        self.settled(NIL, other, !matches, weight.checked_neg().ok_or_else(overflow)?);
-        self.settled(NIL, other, matches, weight);
-        Ok(())
-    }
+    /// For each row, its matches among stored rows that are not resident. Empty: none.
+    stored_matches: Vec<i64>,
 }
 
 fn overflow() -> Error {
@@ -129,8 +77,10 @@ enum JoinPhase {
     Start,
     Loading,
     Input,
-    /// Writes, then takes input again.
+    /// Prepares the blind writes.
     Checkpoint,
+    /// Writes, then takes input again.
+    Writing,
 }
 
 /// The symmetric hash join operator.
@@ -159,6 +109,10 @@ pub struct HashJoin {
     waiting: DeferredChunks,
     /// Chunks that waited, each with its port, to be joined next.
     ready: VecDeque<(usize, Chunk)>,
+    key_load: Option<cache_miss::KeyLoad>,
+    /// What such reads have brought since the last checkpoint.
+    loaded_bytes: usize,
+    paged: VecDeque<paged::PagedProbe>,
     /// Rows that were read and whose match counts are not known, by side.
     loaded: [Vec<u32>; 2],
     /// All rows stay in memory, regardless of size.
@@ -234,6 +188,9 @@ impl HashJoin {
             blind: Vec::new(),
             waiting: DeferredChunks::default(),
             ready: VecDeque::new(),
+            key_load: None,
+            loaded_bytes: 0,
+            paged: VecDeque::new(),
             loaded: Default::default(),
             is_fully_resident: false,
             is_partly_resident: false,
@@ -269,34 +226,39 @@ impl HashJoin {
             let mut out = JoinOutput::new(self.unpaired);
             (0..rows.num_rows()).for_each(|i| out.settled(i as u32, NIL, false, rows.weight(i)));
             if !out.own.is_empty() {
-                self.padded.push_back(self.assemble(port, &rows, &out)?);
+                self.padded.push_back(self.assemble(port, &rows, None, &out)?);
             }
         }
         chunk.filter(&BooleanArray::new(nulls.inner().clone(), None))
     }
 
-    /// Columns of an output: from the chunk by position, from the other side by row number.
+    /// A column of an output: from the chunk by position, from the other side by row number, or by
+    /// position in a `page` of its stored rows.
     fn column(
         &self,
-        port: usize,
-        chunk: &Chunk,
-        place: (usize, usize),
+        (port, chunk, page): (usize, &Chunk, Option<&Chunk>),
+        (side, column): (usize, usize),
         own: &UInt32Array,
         other: &[u32],
     ) -> Result<ArrayRef> {
-        let (side, column) = place;
-        if side == port {
-            Ok(take(chunk.column(column), own, None)?)
-        } else {
-            self.sides[side].rows.gather(column, other)
+        match page {
+            _ if side == port => Ok(take(chunk.column(column), own, None)?),
+            Some(page) => Ok(take(page.column(column), &positions(other), None)?),
+            None => self.sides[side].rows.gather(column, other),
         }
     }
 
-    fn assemble(&self, port: usize, chunk: &Chunk, out: &JoinOutput) -> Result<Chunk> {
+    fn assemble(
+        &self,
+        port: usize,
+        chunk: &Chunk,
+        page: Option<&Chunk>,
+        out: &JoinOutput,
+    ) -> Result<Chunk> {
         let own = positions(&out.own);
         let column = |place: &(usize, usize)| match place {
             (2, _) => Ok(Arc::new(BooleanArray::from(out.marks.clone())) as ArrayRef),
-            place => self.column(port, chunk, *place, &own, &out.other),
+            place => self.column((port, chunk, page), *place, &own, &out.other),
         };
         let columns = self.output.iter().map(column).collect::<Result<Vec<_>>>()?;
         let options = RecordBatchOptions::new().with_row_count(Some(out.own.len()));
@@ -309,6 +271,7 @@ impl HashJoin {
         &self,
         port: usize,
         chunk: &Chunk,
+        page: Option<&Chunk>,
         cx: &mut OpContext,
     ) -> Result<Option<BooleanBuffer>> {
         let Some(residual) = &self.residual else { return Ok(None) };
@@ -318,7 +281,7 @@ impl HashJoin {
         let columns = residual
             .columns
             .iter()
-            .map(|c| self.column(port, chunk, place(c), &own, &self.pairs.other))
+            .map(|c| self.column((port, chunk, page), place(c), &own, &self.pairs.other))
             .collect::<Result<Vec<_>>>()?;
         let mut errors = Vec::new();
         let (pass, batch) = residual.evaluate(columns, self.pairs.own.len(), &mut errors)?;
@@ -351,7 +314,7 @@ impl HashJoin {
         if self.pairs.own.is_empty() && self.sides[port].matched.is_none() {
             return Ok(None);
         }
-        let pass = self.passing(port, &pending.chunk, cx)?;
+        let pass = self.passing(port, &pending.chunk, None, cx)?;
         let out = if outer {
             self.outer_output(pending, first, pass.as_ref())?
         } else {
@@ -365,7 +328,7 @@ impl HashJoin {
             (pending.chunk.batch(), first, &self.key_columns[port]),
             cx,
         )?;
-        self.assemble(port, &pending.chunk, &out).map(Some)
+        self.assemble(port, &pending.chunk, None, &out).map(Some)
     }
 
     fn inner_output(
@@ -438,7 +401,8 @@ impl HashJoin {
                 k += 1;
             }
             if row < pending.cursor.row {
-                let count = std::mem::take(&mut pending.partial);
+                let stored = pending.stored_matches.get(row).copied().unwrap_or(0);
+                let count = std::mem::take(&mut pending.partial).saturating_add(stored);
                 if let Some(matched) = &mut own_side.matched {
                     out.settled(row as u32, NIL, count > 0, weight);
                     if pending.numbers[row] != NIL {
@@ -450,8 +414,12 @@ impl HashJoin {
         Ok(out)
     }
 
+    fn side_of(&self, table: TableId) -> usize {
+        usize::from(table != self.sides[0].table().desc.id)
+    }
+
     fn load(&mut self, rows: &StateRows, cx: &mut OpContext) -> Result<()> {
-        let port = usize::from(rows.table != self.sides[0].table().desc.id);
+        let port = self.side_of(rows.table);
         let (columns, weights) = split_weights(&rows.rows)?;
         let (mut slots, mut numbers) = (Vec::new(), Vec::new());
         self.keys.find_or_insert(&self.key_arrays(port, &columns), weights.len(), &mut slots)?;
@@ -485,7 +453,13 @@ impl HashJoin {
         };
         self.skew.note_key(
             count.into(),
-            || side.memory_bytes() / side.rows.live().max(1),
+            || {
+                if self.is_fully_resident {
+                    side.memory_bytes() / side.rows.live().max(1)
+                } else {
+                    0
+                }
+            },
             (rows, row, &self.key_columns[port]),
             cx,
         )
@@ -505,61 +479,6 @@ impl HashJoin {
         Ok(if is_complete { ProbeCursor::new(intervals) } else { ProbeCursor::default() })
     }
 
-    /// Recomputes the match counts of loaded rows from the two sides.
-    fn count_matches(&mut self) -> Result<()> {
-        for (port, rows) in std::mem::take(&mut self.loaded).into_iter().enumerate() {
-            self.count_matches_of(port, &rows)?;
-        }
-        Ok(())
-    }
-
-    fn count_matches_of(&mut self, port: usize, rows: &[u32]) -> Result<()> {
-        for part in rows.chunks(PAIRS) {
-            let columns = self.sides[port].rows.gather_all(part)?;
-            let schema: Vec<_> = columns
-                .iter()
-                .enumerate()
-                .map(|(i, c)| {
-                    arrow::datatypes::Field::new(format!("c{i}"), c.data_type().clone(), true)
-                })
-                .collect();
-            let batch =
-                RecordBatch::try_new(Arc::new(arrow::datatypes::Schema::new(schema)), columns)?;
-            let chunk = Chunk::append_only(batch);
-            let mut slots = Vec::new();
-            self.keys.find_or_insert(
-                &self.key_arrays(port, chunk.batch().columns()),
-                part.len(),
-                &mut slots,
-            )?;
-            let mut cursor = self.cursor(port, &chunk, &slots)?;
-            while cursor.row < part.len() {
-                self.pairs.collect(
-                    &mut cursor,
-                    &slots,
-                    &self.keys,
-                    &self.sides[1 - port],
-                    PAIRS,
-                    part.len(),
-                );
-                // Errors of the condition were recorded when the rows were first joined.
-                let pass = self.passing(port, &chunk, &mut OpContext::default())?;
-                let (left, right) = self.sides.split_at_mut(1);
-                let (own_side, other_side) =
-                    if port == 0 { (&mut left[0], &right[0]) } else { (&mut right[0], &left[0]) };
-                let Some(matched) = &mut own_side.matched else { return Ok(()) };
-                for (k, (own, other)) in self.pairs.own.iter().zip(&self.pairs.other).enumerate() {
-                    if pass.as_ref().is_none_or(|p| p.value(k)) {
-                        matched[part[*own as usize] as usize] += other_side.rows.weight(*other);
-                    }
-                }
-            }
-        }
-        Ok(())
-    }
-}
-
-impl HashJoin {
     /// Starts joining a chunk whose keys are resident.
     fn begin(
         &mut self,
@@ -582,7 +501,9 @@ impl HashJoin {
         self.note_added(port, chunk.batch(), &slots, &numbers, cx)?;
         self.skew.note_input(slots.len());
         let cursor = self.cursor(port, &chunk, &slots)?;
-        self.pending = Some(ProbeChunk { port, chunk, slots, numbers, cursor, partial: 0 });
+        let (partial, stored_matches) = Default::default();
+        self.pending =
+            Some(ProbeChunk { port, chunk, slots, numbers, cursor, partial, stored_matches });
         Ok(())
     }
 
@@ -596,6 +517,16 @@ impl HashJoin {
             JoinPhase::Loading => self.started()?,
             JoinPhase::Input => return Ok(OperatorStep::Done),
             JoinPhase::Checkpoint => {
+                self.phase = JoinPhase::Writing;
+                let requests = self.settle_blind_writes()?;
+                return if requests.is_empty() {
+                    self.rest(cx)
+                } else {
+                    Ok(OperatorStep::Need(requests))
+                };
+            }
+            JoinPhase::Writing => {
+                (self.loaded, self.loaded_bytes) = Default::default();
                 for side in &mut self.sides {
                     cx.writes.extend(side.checkpoint()?);
                 }
@@ -622,7 +553,7 @@ impl Operator for HashJoin {
     fn push(&mut self, port: usize, chunk: Chunk, cx: &mut OpContext) -> Result<()> {
         let chunk = self.split_null_keys(port, chunk)?;
         let slots = self.slots(port, &chunk)?;
-        if self.is_resident(port, &chunk, &slots) {
+        if self.is_resident(port, &slots) {
             return self.begin(port, chunk, slots, cx);
         }
         self.waiting.push(port, chunk);
@@ -648,6 +579,12 @@ impl Operator for HashJoin {
                     .filter(|(number, _)| **number == NIL);
                 self.drop_unused_keys(cancelled.map(|(_, slot)| *slot));
             }
+            if let Some(step) = self.continue_load(cx)? {
+                return Ok(step);
+            }
+            if let Some(step) = self.continue_paged(cx)? {
+                return Ok(step);
+            }
             if let Some((port, chunk)) = self.ready.pop_front() {
                 // The state that the deferred chunks need is loaded.
                 self.count_matches()?;
@@ -656,7 +593,7 @@ impl Operator for HashJoin {
                 continue;
             }
             if self.waiting.is_due() {
-                let requests = self.request_state()?;
+                let requests = self.request_state(cx)?;
                 if !requests.is_empty() {
                     return Ok(OperatorStep::Need(requests));
                 }
@@ -667,6 +604,14 @@ impl Operator for HashJoin {
     }
 
     fn supply(&mut self, rows: StateRows, cx: &mut OpContext) -> Result<()> {
+        let side = self.side_of(rows.table);
+        if self.key_load.is_some() {
+            self.take_key_page(side, rows);
+            return Ok(());
+        }
+        if !self.paged.is_empty() {
+            return self.take_stored_page(side, &rows);
+        }
         self.is_partly_resident |=
             self.phase == JoinPhase::Loading && !self.is_fully_resident && !rows.last;
         self.load(&rows, cx)
@@ -694,6 +639,10 @@ impl Operator for HashJoin {
             self.vacant.extend(side.expire(&mut self.keys, rule)?);
         }
         Ok(self.known.all())
+    }
+
+    fn divisible(&mut self) -> Option<&mut dyn DivisibleInput> {
+        Some(self)
     }
 
     fn state_rows(&self) -> usize {

@@ -14,7 +14,7 @@ use crate::state::index::{HashIndex, ProbeResult};
 use crate::state::keys::KeyTable;
 use crate::state::write::StateTable;
 use crate::time::expiry::ExpiryRule;
-use arrow::array::ArrayRef;
+use arrow::array::{ArrayRef, BinaryArray};
 use eddyline_protocol::TableDesc;
 use eddyline_protocol::TableWrite;
 use eddyline_protocol::plan::JoinSide;
@@ -89,6 +89,18 @@ impl JoinSideState {
 
     pub fn table(&self) -> &StateTable {
         &self.table
+    }
+
+    /// Whether its table is valid only at barriers: it has one row for each stream key, and a new
+    /// row may come before the retraction of the old one.
+    pub fn replaces_rows(&self) -> bool {
+        self.has_stream_key && self.unique.is_some()
+    }
+
+    /// The table keys of resident rows.
+    pub fn table_keys(&self, rows: &[u32]) -> Result<BinaryArray> {
+        let columns = self.table.desc.key.iter().map(|key| self.rows.gather(key.column, rows));
+        self.table.codec.encode(&columns.collect::<Result<Vec<_>>>()?, rows.len())
     }
 
     /// The first row of a key.
@@ -222,8 +234,7 @@ impl JoinSideState {
                 self.set_head(record, NIL);
             }
         }
-        let row_bytes = self.rows.memory_bytes() / self.rows.capacity().max(1);
-        let step = (eddyline_expr::memory::batch_bytes() / row_bytes.max(1)).clamp(1, super::PAIRS);
+        let step = self.rows.batch_rows(super::PAIRS);
         for (rows, owners) in rows.chunks(step).zip(owners.chunks(step)) {
             self.merge(
                 unique,
@@ -317,6 +328,7 @@ impl JoinSideState {
         let mut row = self.head(record);
         while row != NIL {
             self.unique.iter_mut().for_each(|unique| unique.remove(row));
+            self.band.iter_mut().for_each(|band| band.remove(row));
             self.rows.evict(row);
             record[COUNTS] -= 1 << self.shift;
             row = self.next[row as usize];

@@ -1,8 +1,8 @@
 //! Detects hot join keys: those with very many rows or a very large fan-out.
 //!
-//! A hot key is reported in an error record. All its rows must fit in memory, and so must an
-//! epoch's output until it is stored. If that is about to exceed the memory limit, the job fails
-//! and is quarantined so that other jobs keep running.
+//! A hot key is reported in an error record. If it endangers the process, the job fails and is
+//! quarantined so that other jobs keep running: its output cannot spill or exceeds the limit of
+//! spills, or its rows are in a recursion, which keeps them all in memory.
 
 use crate::{OpContext, row_errors};
 use arrow::array::RecordBatch;
@@ -69,7 +69,7 @@ impl SkewDetector {
         Ok(())
     }
 
-    /// Notes that a key has `rows` rows, of `row_bytes` each.
+    /// Notes that a key has `rows` rows, of which `row_bytes` each cannot be evicted.
     pub fn note_key(
         &mut self,
         rows: u64,

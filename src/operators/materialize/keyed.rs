@@ -4,6 +4,7 @@
 //! each key gets a new row, a tombstone or no write. Several rows for one key mean a planner bug
 //! and fail the job. No stored state is read.
 
+use crate::spilling::{DivisibleInput, SuspendedEpoch};
 use crate::state::consolidation::{ConsolidatedChunk, ConsolidatedRow};
 use crate::state::write::StateTable;
 use crate::{OpContext, Operator, OperatorStep, StateRows};
@@ -143,9 +144,24 @@ impl Operator for KeyedMaterializer {
         Ok(())
     }
 
+    fn divisible(&mut self) -> Option<&mut dyn DivisibleInput> {
+        Some(self)
+    }
+
     fn memory_bytes(&self) -> usize {
         /// What sorting the epoch adds for each row, at least.
         const SORT_BYTES: usize = 32;
         self.epoch.iter().map(Chunk::size_bytes).sum::<usize>() + self.epoch_rows * SORT_BYTES
+    }
+}
+
+impl DivisibleInput for KeyedMaterializer {
+    fn part_keys(&self, _port: usize, chunk: &Chunk) -> Result<Option<BinaryArray>> {
+        self.table.keys(chunk.batch().columns(), chunk.num_rows()).map(Some)
+    }
+
+    fn suspend(&mut self) -> Result<SuspendedEpoch> {
+        self.epoch_rows = 0;
+        Ok(SuspendedEpoch { forwards_input: true, ..SuspendedEpoch::returning(0, &mut self.epoch) })
     }
 }

@@ -4,11 +4,12 @@
 //! A small table is resident with its counts (the row's bytes are the hash key). Of any other, each
 //! epoch reads the rows that it changes.
 
+use crate::spilling::{DivisibleInput, SuspendedEpoch};
 use crate::state::arena::split_weights;
 use crate::state::keys::KeyTable;
 use crate::state::write::StateTable;
 use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows};
-use arrow::array::{ArrayRef, Int64Array};
+use arrow::array::{ArrayRef, BinaryArray, Int64Array};
 use arrow::datatypes::DataType;
 use eddyline_protocol::{Barrier, BarrierKind, TableDesc};
 use eddyline_types::{Chunk, Error, Result};
@@ -165,11 +166,26 @@ impl Operator for MultisetMaterializer {
         Ok(())
     }
 
+    fn divisible(&mut self) -> Option<&mut dyn DivisibleInput> {
+        Some(self)
+    }
+
     fn state_rows(&self) -> usize {
         self.rows.len()
     }
 
     fn memory_bytes(&self) -> usize {
         self.rows.memory_bytes()
+    }
+}
+
+impl DivisibleInput for MultisetMaterializer {
+    fn part_keys(&self, _port: usize, chunk: &Chunk) -> Result<Option<BinaryArray>> {
+        self.table.keys(chunk.batch().columns(), chunk.num_rows()).map(Some)
+    }
+
+    /// No key stays open, because the table can hold a negative count.
+    fn suspend(&mut self) -> Result<SuspendedEpoch> {
+        Ok(SuspendedEpoch { forwards_input: true, ..SuspendedEpoch::default() })
     }
 }

@@ -8,6 +8,7 @@ use crate::{StateRequest, StateRows};
 use arrow::array::{BinaryArray, BooleanArray, RecordBatch};
 use arrow::compute::filter_record_batch;
 use eddyline_protocol::plan::TopNNode;
+use eddyline_types::chunk::slice_bytes;
 use eddyline_types::key::prefix_range;
 use eddyline_types::{Chunk, Result};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +27,11 @@ pub struct PartitionHeads {
 }
 
 impl PartitionHeads {
+    /// Whether partitions are resident as a whole.
+    pub fn are_whole(&self) -> bool {
+        self.rows.is_none()
+    }
+
     /// An append-only input leaves no rows behind the result.
     pub fn of(node: &TopNNode) -> Self {
         let limit = node.limit.filter(|_| !node.append_only);
@@ -62,9 +68,11 @@ impl SortedPartitions {
     }
 
     /// Loads stored rows of partitions that are not resident, as far as their heads go. They come in
-    /// the order of their keys.
-    pub fn load_heads(&mut self, batch: &RecordBatch) -> Result<()> {
-        let Some(length) = self.heads.rows else { return self.load(batch) };
+    /// the order of their keys. Returns the size of those that it keeps.
+    pub fn load_heads(&mut self, batch: &RecordBatch) -> Result<usize> {
+        let Some(length) = self.heads.rows else {
+            return self.load(batch).map(|()| slice_bytes(batch));
+        };
         let slots = self.slots_of(batch.columns(), batch.num_rows())?;
         let mut wanted = Vec::with_capacity(slots.len());
         let mut full = Vec::new();
@@ -73,11 +81,12 @@ impl SortedPartitions {
             wanted.extend((0..run.len()).map(|at| at < room));
             full.extend((room < run.len()).then_some(run[0]));
         }
-        self.load(&filter_record_batch(batch, &wanted.into())?)?;
+        let kept = filter_record_batch(batch, &wanted.into())?;
+        self.load(&kept)?;
         for slot in full {
             self.heads.bounds.insert(slot, self.bytes(self.list(slot)[length - 1]).into());
         }
-        Ok(())
+        Ok(slice_bytes(&kept))
     }
 
     /// Requests the stored rows behind a bound that an epoch changes.

@@ -2,7 +2,8 @@
 //!
 //! Rows are kept sorted within partitions. An epoch's deltas are consolidated at its barrier. Each
 //! affected partition is evaluated before and after the change, and the difference is emitted.
-//! Reading order: [`rows`], [`top`], [`heads`], [`window`], [`running`], [`group`], [`as_of`].
+//! Reading order: [`rows`], [`rounds`], [`top`], [`heads`], [`window`], [`running`], [`group`],
+//! [`as_of`].
 //!
 //! Invariant: at every barrier the sum of all that was emitted is the function's result over the
 //! sum of all input.
@@ -10,11 +11,13 @@
 mod as_of;
 mod group;
 mod heads;
+mod rounds;
 mod rows;
 mod running;
 mod top;
 mod window;
 
+use crate::spilling::DivisibleInput;
 use crate::time::expiry::ExpiryRule;
 use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows, row_errors};
 use arrow::array::{ArrayRef, Int64Array};
@@ -74,6 +77,15 @@ enum OrderedPhase {
     },
 }
 
+/// Output whose columns are still in the arena, because it may be far larger than the input.
+#[derive(Default)]
+struct UnsentRows {
+    rows: Vec<u32>,
+    weights: Vec<i64>,
+    computed: Vec<ArrayRef>,
+    sent: usize,
+}
+
 /// Maintains a function over sorted partitions.
 pub struct OrderedOperator {
     partitions: SortedPartitions,
@@ -82,6 +94,8 @@ pub struct OrderedOperator {
     epoch: Vec<Chunk>,
     changes: Vec<PartitionChange>,
     output: VecDeque<Chunk>,
+    unsent: UnsentRows,
+    round: rounds::LoadRound,
     phase: OrderedPhase,
     /// The initial load did not cover the table.
     is_partly_resident: bool,
@@ -90,7 +104,7 @@ pub struct OrderedOperator {
 impl OrderedOperator {
     fn new(partitions: SortedPartitions, shape: PartitionFunction, output: &SchemaRef) -> Self {
         let schema = row_errors::nullable(output);
-        let (epoch, changes, output) = Default::default();
+        let (epoch, changes, output, unsent, round) = Default::default();
         OrderedOperator {
             partitions,
             shape,
@@ -98,6 +112,8 @@ impl OrderedOperator {
             epoch,
             changes,
             output,
+            unsent,
+            round,
             phase: OrderedPhase::Start,
             is_partly_resident: false,
         }
@@ -209,7 +225,7 @@ impl OrderedOperator {
                     next += 1;
                 }
                 let ranks: ArrayRef = std::sync::Arc::new(Int64Array::from(deltas.ranks));
-                self.emit(&deltas.rows, &deltas.weights, &[ranks])?;
+                self.emit(deltas.rows, deltas.weights, vec![ranks]);
             }
             PartitionFunction::Window(functions) => {
                 let (mut before, mut after) =
@@ -232,13 +248,13 @@ impl OrderedOperator {
                 let deltas = functions.difference(partitions, &before, &after, cx)?;
                 let weights: Vec<i64> =
                     (0..deltas.rows.len()).map(|i| if i < deltas.gone { -1 } else { 1 }).collect();
-                self.emit(&deltas.rows, &weights, &deltas.values)?;
+                self.emit(deltas.rows, weights, deltas.values);
             }
             PartitionFunction::AsOf(matcher) => {
                 let changes = &self.changes[next..self.changes.len().min(next + OUTPUT_ROWS)];
                 next += changes.len();
                 let deltas = matcher.apply(partitions, changes)?;
-                self.emit(&deltas.rows, &deltas.weights, &deltas.values)?;
+                self.emit(deltas.rows, deltas.weights, deltas.values.into());
             }
             PartitionFunction::Groups(groups) => {
                 let mut deltas = group::GroupDeltas::default();
@@ -267,19 +283,46 @@ impl OrderedOperator {
 
     /// Queues rows with the columns that were computed for them, if the output has fields for
     /// those.
-    fn emit(&mut self, rows: &[u32], weights: &[i64], computed: &[ArrayRef]) -> Result<()> {
-        for start in (0..rows.len()).step_by(OUTPUT_ROWS) {
-            let len = OUTPUT_ROWS.min(rows.len() - start);
-            let mut columns = self.partitions.gather_all(&rows[start..start + len])?;
-            for (column, field) in
-                computed.iter().zip(&self.schema.fields()[columns.len()..].to_vec())
-            {
-                columns.push(cast(&column.slice(start, len), field.data_type())?);
-            }
-            let batch = batch_of(self.schema.clone(), columns, len)?;
-            self.output.push_back(Chunk::new(batch, weights[start..start + len].to_vec().into())?);
+    fn emit(&mut self, rows: Vec<u32>, weights: Vec<i64>, computed: Vec<ArrayRef>) {
+        self.unsent = UnsentRows { rows, weights, computed, sent: 0 };
+    }
+
+    fn next_output(&mut self) -> Result<Option<Chunk>> {
+        let UnsentRows { rows, weights, computed, sent } = &mut self.unsent;
+        if *sent == rows.len() {
+            self.unsent = UnsentRows::default();
+            return Ok(self.output.pop_front());
         }
-        Ok(())
+        let (start, len) = (*sent, self.partitions.batch_rows(OUTPUT_ROWS).min(rows.len() - *sent));
+        *sent += len;
+        let mut columns = self.partitions.gather_all(&rows[start..*sent])?;
+        for (column, field) in computed.iter().zip(&self.schema.fields()[columns.len()..]) {
+            columns.push(cast(&column.slice(start, len), field.data_type())?);
+        }
+        let batch = batch_of(self.schema.clone(), columns, len)?;
+        Chunk::new(batch, weights[start..*sent].to_vec().into()).map(Some)
+    }
+
+    /// Ends a round. Returns a request if its state must spill before the next one.
+    fn finish_round(
+        &mut self,
+        checkpoint: bool,
+        cx: &mut OpContext,
+    ) -> Result<Option<StateRequest>> {
+        self.changes.clear();
+        self.phase = OrderedPhase::Input;
+        if self.round.has_postponed() {
+            self.phase = OrderedPhase::Closing { checkpoint };
+            return self.spill_round().map(Some);
+        }
+        if checkpoint {
+            self.round = rounds::LoadRound::default();
+            cx.writes.extend(self.partitions.checkpoint()?);
+            if let PartitionFunction::Groups(groups) = &mut self.shape {
+                cx.writes.extend(groups.checkpoint()?);
+            }
+        }
+        Ok(None)
     }
 }
 
@@ -291,7 +334,7 @@ impl Operator for OrderedOperator {
 
     fn step(&mut self, cx: &mut OpContext) -> Result<OperatorStep> {
         loop {
-            if let Some(chunk) = self.output.pop_front() {
+            if let Some(chunk) = self.next_output()? {
                 return Ok(OperatorStep::Emit(chunk));
             }
             match self.phase {
@@ -318,7 +361,7 @@ impl Operator for OrderedOperator {
                 }
                 OrderedPhase::Input => return Ok(OperatorStep::Done),
                 OrderedPhase::Closing { checkpoint } => {
-                    if let Some(request) = self.partitions.request_state(&self.epoch)? {
+                    if let Some(request) = self.request_partitions()? {
                         return Ok(OperatorStep::Need(vec![request]));
                     }
                     self.phase = OrderedPhase::LoadingRows { checkpoint };
@@ -342,20 +385,15 @@ impl Operator for OrderedOperator {
                     self.phase = OrderedPhase::Emitting { next, checkpoint };
                 }
                 OrderedPhase::Emitting { checkpoint, .. } => {
-                    self.changes.clear();
-                    self.phase = OrderedPhase::Input;
-                    if checkpoint {
-                        cx.writes.extend(self.partitions.checkpoint()?);
-                        if let PartitionFunction::Groups(groups) = &mut self.shape {
-                            cx.writes.extend(groups.checkpoint()?);
-                        }
+                    if let Some(request) = self.finish_round(checkpoint, cx)? {
+                        return Ok(OperatorStep::Need(vec![request]));
                     }
                 }
             }
         }
     }
 
-    fn supply(&mut self, rows: StateRows, _cx: &mut OpContext) -> Result<()> {
+    fn supply(&mut self, rows: StateRows, cx: &mut OpContext) -> Result<()> {
         match &mut self.shape {
             // Several answers may come, the last one without rows.
             PartitionFunction::Groups(groups) if groups.table() == Some(rows.table) => {
@@ -369,22 +407,24 @@ impl Operator for OrderedOperator {
                 OrderedPhase::LoadingHeads { next, .. } => {
                     self.partitions.extend_head(self.changes[next].slot, &rows)
                 }
+                OrderedPhase::Closing { .. } => self.take_partitions(&rows, cx),
                 phase => {
                     self.is_partly_resident |=
                         phase == OrderedPhase::Loading && !rows.last && rows.keys.is_some();
-                    self.partitions.load_heads(&rows.rows)
+                    self.partitions.load_heads(&rows.rows).map(drop)
                 }
             },
         }
     }
 
-    fn barrier(&mut self, barrier: &Barrier, _cx: &mut OpContext) -> Result<()> {
+    fn barrier(&mut self, barrier: &Barrier, cx: &mut OpContext) -> Result<()> {
         if barrier.kind == BarrierKind::Initial {
             return Ok(());
         }
         if self.phase != OrderedPhase::Input {
             return Err(Error::internal("a barrier arrived before the previous one was processed"));
         }
+        self.check_single_partition(cx)?;
         self.phase = OrderedPhase::Closing { checkpoint: barrier.writes_state() };
         Ok(())
     }
@@ -405,6 +445,10 @@ impl Operator for OrderedOperator {
     fn expire(&mut self, rule: &ExpiryRule<'_>) -> Result<bool> {
         self.shape.invalidate_cache();
         self.partitions.expire(rule)
+    }
+
+    fn divisible(&mut self) -> Option<&mut dyn DivisibleInput> {
+        if self.partitions.is_single() && !self.is_top() { None } else { Some(self) }
     }
 
     fn state_rows(&self) -> usize {

@@ -9,7 +9,7 @@ use crate::state::keys::KeyTable;
 use crate::state::resident_keys::ResidentKeys;
 use crate::state::write::StateTable;
 use crate::time::expiry::ExpiryRule;
-use arrow::array::{ArrayRef, BinaryArray, UInt32Array};
+use arrow::array::{ArrayRef, BinaryArray, RecordBatch, UInt32Array};
 use arrow::compute;
 use arrow::datatypes::{DataType, Schema, SchemaRef};
 use eddyline_protocol::plan::OrderedRows;
@@ -139,7 +139,29 @@ impl SortedPartitions {
             sorted(&self.table.codec.encode(&self.slots.key_columns(&unknown)?, unknown.len())?)?;
         // These partitions may stay empty.
         self.vacant.extend(unknown);
-        Ok(Some(StateRequest::Prefixes { table: self.table.desc.id, prefixes }))
+        let table = self.table.desc.id;
+        Ok(Some(StateRequest::Prefixes { table, prefixes }.paged(table)))
+    }
+
+    /// Whether all rows are one partition.
+    pub fn is_single(&self) -> bool {
+        self.partition.is_empty()
+    }
+
+    /// For each row, the key prefix of its partition.
+    pub fn prefixes(&self, rows: &RecordBatch) -> Result<BinaryArray> {
+        let columns = Vec::from_iter(self.partition.iter().map(|at| rows.column(*at).clone()));
+        self.table.codec.encode(&columns, rows.num_rows())
+    }
+
+    /// A row's partition, as JSON.
+    pub fn name_of(&self, rows: &RecordBatch, row: usize) -> Option<String> {
+        crate::row_errors::row_json(&rows.project(&self.partition).ok()?, row)
+    }
+
+    /// How many rows to gather at a time, up to `most`.
+    pub fn batch_rows(&self, most: usize) -> usize {
+        self.rows.batch_rows(most)
     }
 
     /// Evicts the least recently changed partitions until about `room` remain. Requires that
@@ -544,7 +566,7 @@ impl SortedPartitions {
     }
 
     /// Loads stored rows.
-    pub fn load(&mut self, batch: &arrow::array::RecordBatch) -> Result<()> {
+    pub fn load(&mut self, batch: &RecordBatch) -> Result<()> {
         let (columns, weights) = split_weights(batch)?;
         let keys = self.table.keys(&columns, weights.len())?;
         let slots = self.slots_of(&columns, weights.len())?;

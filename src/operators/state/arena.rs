@@ -18,6 +18,8 @@ const PERSISTED: u8 = 1;
 const CHANGED: u8 = 2;
 /// The row exists (its weight is not 0).
 const LIVE: u8 = 4;
+/// The row is live, but stands for the deletion of a stored one.
+const TOMBSTONE: u8 = 8;
 
 /// Columnar row storage with change tracking.
 #[derive(Debug)]
@@ -156,6 +158,22 @@ impl RowArena {
         self.weights[row as usize] = weight;
     }
 
+    /// Makes the next checkpoint delete the key of a new row. The row must be evicted afterwards.
+    pub fn mark_tombstone(&mut self, row: u32) {
+        self.flags[row as usize] |= TOMBSTONE;
+    }
+
+    /// The rows that have changed since the last checkpoint, removed ones included.
+    pub fn changed(&self) -> &[u32] {
+        &self.changed
+    }
+
+    /// How many rows to gather at a time, up to `most`.
+    pub fn batch_rows(&self, most: usize) -> usize {
+        let row_bytes = self.memory_bytes() / self.capacity().max(1);
+        (eddyline_expr::memory::batch_bytes() / row_bytes.max(1)).clamp(1, most)
+    }
+
     /// Whether two rows are equal in all columns.
     pub fn equal(&self, a: u32, b: u32) -> bool {
         self.columns.iter().all(|c| c.equal(a, b))
@@ -206,7 +224,7 @@ impl RowArena {
             let flags = self.flags[*row as usize];
             if flags & (LIVE | PERSISTED) != 0 {
                 changes.rows.push(*row);
-                changes.deleted.push(flags & LIVE == 0);
+                changes.deleted.push(flags & (LIVE | TOMBSTONE) != LIVE);
             }
         }
         changes

@@ -4,7 +4,7 @@ use eddyline_types::Chunk;
 
 /// Deferred rows that trigger a read.
 const ROWS: usize = 1 << 18;
-/// Deferred bytes that trigger a read.
+/// Deferred bytes that trigger a read, unless the memory limit is small.
 const BYTES: usize = 32 << 20;
 
 /// Chunks that wait for their state to be loaded.
@@ -32,7 +32,9 @@ impl DeferredChunks {
 
     /// Whether their state should be read now.
     pub fn is_due(&self) -> bool {
-        self.closing || self.rows >= ROWS || self.bytes >= BYTES
+        self.closing
+            || self.rows >= ROWS
+            || self.bytes >= BYTES.min(crate::process_memory_limit() / 32)
     }
 
     /// The deferred chunks with their ports.

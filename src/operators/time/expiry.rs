@@ -9,6 +9,7 @@
 
 use super::barrier_micros;
 use super::derive::CompiledBound;
+use crate::spilling::DivisibleInput;
 use crate::{IngestEvent, OpContext, Operator, OperatorStep, StateRequest, StateRows};
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray};
 use arrow::compute;
@@ -329,6 +330,10 @@ impl Operator for ExpiringOperator {
 
     fn evict(&mut self, bytes: usize) -> Result<()> {
         self.inner.evict(bytes)
+    }
+
+    fn divisible(&mut self) -> Option<&mut dyn DivisibleInput> {
+        self.inner.divisible()
     }
 
     fn observe(&mut self, event: IngestEvent<'_>) {

@@ -197,8 +197,10 @@ fn check(case: &AggCase, seeds: std::ops::Range<u64>) {
     let input = schema(&case.columns);
     for seed in seeds {
         let mut random = eddyline_env::random::seeded(seed);
-        let (mut driver, mut partial) =
-            (case.driver(), case.node.partial_input.as_ref().map(|_| case.first_phase()));
+        let (mut driver, mut partial) = (
+            case.driver().limited(seed),
+            case.node.partial_input.as_ref().map(|_| case.first_phase()),
+        );
         let (mut bag, mut output) = (ModelBag::new(), TextBag::new());
         let mut saved = (bag.clone(), output.clone());
         let ranges: Vec<i64> = case

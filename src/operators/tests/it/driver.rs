@@ -3,11 +3,15 @@
 
 use arrow::array::{Array, BinaryArray, RecordBatch};
 use arrow::compute;
-use eddyline_operators::{OpContext, Operator, OperatorStep, StateRequest, StateRows};
+use eddyline_operators::spilling::{SpilledInput, SpillingOperator};
+use eddyline_operators::{
+    MemoryAllowance, OpContext, Operator, OperatorStep, StateRequest, StateRows,
+};
 use eddyline_protocol::TableWrite;
 use eddyline_protocol::{Barrier, BarrierKind, ErrorRecord, TableDesc};
-use eddyline_types::{Chunk, DomainId, Epoch, TableId};
-use std::collections::BTreeMap;
+use eddyline_types::chunk::slices;
+use eddyline_types::{Chunk, DomainId, Epoch, OperatorId, TableId};
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Bound, RangeBounds};
 
 /// Rows by table key.
@@ -108,6 +112,11 @@ pub struct OperatorDriver {
     epoch: u64,
     /// Overrides the page size that a backfill requests.
     pub page_rows: usize,
+    pub allowance: MemoryAllowance,
+    pages: BTreeMap<TableId, VecDeque<StateRows>>,
+    spilled: BTreeMap<SpilledInput, RowsByKey>,
+    /// How often state has spilled.
+    pub spills: usize,
 }
 
 impl OperatorDriver {
@@ -116,6 +125,7 @@ impl OperatorDriver {
         tables: MemoryTables,
         make: impl Fn(&MemoryTables) -> Box<dyn Operator> + 'static,
     ) -> Self {
+        let make = move |tables: &MemoryTables| SpillingOperator::wrap(OperatorId(1), make(tables));
         let operator = make(&tables);
         let durable = tables.clone();
         let make = Box::new(make);
@@ -128,6 +138,10 @@ impl OperatorDriver {
             writes: Vec::new(),
             epoch: Epoch::from_millis(1_800_000_000_000).0,
             page_rows: 3,
+            allowance: MemoryAllowance::default(),
+            pages: BTreeMap::new(),
+            spilled: BTreeMap::new(),
+            spills: 0,
         };
         let out = driver.run();
         assert!(out.is_empty(), "nothing is emitted while loading");
@@ -152,9 +166,25 @@ impl OperatorDriver {
         );
     }
 
+    /// Of four seeds, one has no limits, one reads in pages, one spills, and one does both.
+    pub fn limited(self, seed: u64) -> Self {
+        let limit =
+            |bit: u64, bytes: u64| if seed & bit == 0 { usize::MAX } else { bytes as usize };
+        let allowance = MemoryAllowance {
+            load_bytes: limit(1, seed / 4 % 3 * 60),
+            input_bytes: limit(2, 1),
+            part_bytes: limit(2, 1 + seed / 4 % 5 * 100),
+        };
+        OperatorDriver { allowance, ..self }
+    }
+
+    fn context(&self) -> OpContext {
+        OpContext { allowance: self.allowance, ..OpContext::default() }
+    }
+
     fn run(&mut self) -> Vec<Chunk> {
         let mut out = Vec::new();
-        let mut cx = OpContext::default();
+        let mut cx = self.context();
         loop {
             match self.operator.step(&mut cx).unwrap() {
                 OperatorStep::Done => break,
@@ -229,6 +259,47 @@ impl OperatorDriver {
                 let rows = self.tables.get(table, &keys);
                 self.operator.supply(rows, cx).unwrap();
             }
+            StateRequest::FirstPage(table, request) => {
+                let rows = match *request {
+                    StateRequest::Prefixes { prefixes, .. } => {
+                        self.tables.with_prefixes(table, &prefixes)
+                    }
+                    StateRequest::Lookup { prefixes, columns, .. } => {
+                        self.tables.with_prefixes(table, &prefixes).project(&columns).unwrap()
+                    }
+                    other => panic!("{other:?} is not read in pages"),
+                };
+                let page = |rows, last| StateRows { table, rows, keys: None, last };
+                let pages = slices(&rows, self.page_rows, usize::MAX).map(|rows| page(rows, false));
+                self.pages.insert(table, pages.chain([page(rows.slice(0, 0), true)]).collect());
+                self.answer(StateRequest::NextPage(table), cx);
+            }
+            StateRequest::NextPage(table) => {
+                let page = self.pages.get_mut(&table).unwrap().pop_front().unwrap();
+                self.operator.supply(page, cx).unwrap();
+            }
+            StateRequest::SpillInput(input, batches) => {
+                for (keys, rows) in batches {
+                    for (row, key) in keys.iter().flatten().enumerate() {
+                        let file = self.spilled.entry(input).or_default();
+                        assert!(file.insert(key.to_vec(), rows.slice(row, 1)).is_none());
+                    }
+                }
+            }
+            StateRequest::ReadInput(input) => {
+                let file = self.spilled.get_mut(&input).unwrap();
+                let (keys, rows): (Vec<_>, Vec<_>) =
+                    std::iter::from_fn(|| file.pop_first()).take(self.page_rows).unzip();
+                let rows = compute::concat_batches(&rows[0].schema(), &rows).unwrap();
+                let (keys, last) = (Some(BinaryArray::from_iter_values(keys)), file.is_empty());
+                self.operator
+                    .supply(StateRows { table: TableId(0), rows, keys, last }, cx)
+                    .unwrap();
+            }
+            StateRequest::SpillState(writes) => {
+                self.spills += 1;
+                self.take(OpContext { writes, ..OpContext::default() });
+            }
             StateRequest::Function(_) => panic!("no task calls functions here"),
             StateRequest::Lookup { table, prefixes, columns, .. } => {
                 let rows = self.tables.with_prefixes(table, &prefixes).project(&columns).unwrap();
@@ -254,7 +325,7 @@ impl OperatorDriver {
     }
 
     pub fn push(&mut self, port: usize, chunk: Chunk) -> Vec<Chunk> {
-        let mut cx = OpContext::default();
+        let mut cx = self.context();
         self.operator.push(port, chunk, &mut cx).unwrap();
         self.take(cx);
         self.run()
@@ -263,7 +334,7 @@ impl OperatorDriver {
     /// Errors of the operator, for tests of refusals.
     pub fn try_barrier(&mut self, kind: BarrierKind) -> eddyline_types::Result<()> {
         let barrier = self.next_barrier(kind);
-        let mut cx = OpContext::default();
+        let mut cx = self.context();
         self.operator.barrier(&barrier, &mut cx)
     }
 
@@ -283,7 +354,7 @@ impl OperatorDriver {
     pub fn barrier(&mut self, kind: BarrierKind) -> Vec<Chunk> {
         let barrier = self.next_barrier(kind);
         self.writes.clear();
-        let mut cx = OpContext::default();
+        let mut cx = self.context();
         self.operator.barrier(&barrier, &mut cx).unwrap();
         self.take(cx);
         let out = self.run();

@@ -12,6 +12,7 @@ use eddyline_protocol::plan::{JoinKind, JoinNode, JoinSide};
 use eddyline_protocol::{BarrierKind, Expr};
 use eddyline_types::{EdgeId, TableId};
 use rand::RngExt;
+use rand::seq::SliceRandom;
 
 const INT: DataType = DataType::Int64;
 
@@ -153,7 +154,7 @@ fn check(case: &JoinCase, seeds: std::ops::Range<u64>, ranges: [&[i64]; 2]) {
     let sides = [&case.node.left, &case.node.right];
     for seed in seeds {
         let mut random = eddyline_env::random::seeded(seed);
-        let mut driver = case.driver();
+        let mut driver = case.driver().limited(seed);
         let (mut bags, mut output) = ([ModelBag::new(), ModelBag::new()], TextBag::new());
         let mut saved = (bags.clone(), output.clone());
         for epoch in 0..12 {
@@ -246,30 +247,75 @@ fn keyed_rows_are_inserted_without_reading_their_side() {
         driver.barrier(BarrierKind::Checkpoint);
         driver.evict(0.0);
     }
-    for seed in 0..200 {
+    check_updates(&case, 0..200);
+}
+
+/// Epochs of updates by the last column, whose rows come in any order.
+fn check_updates(case: &JoinCase, seeds: std::ops::Range<u64>) {
+    let input = schema(&case.columns[0]);
+    for seed in seeds {
         let mut random = eddyline_env::random::seeded(seed);
-        let (mut driver, mut bags, mut output) =
-            (case.driver(), [ModelBag::new(), ModelBag::new()], TextBag::new());
-        for _ in 0..60 {
-            let port = usize::from(random.random_bool(0.2));
-            let new: ModelRow =
-                [2, 2, 6].map(|values| Some(random.random_range(0..values))).to_vec();
-            let old = bags[port].keys().find(|row| row[2] == new[2]).map(|row| (row.clone(), -1));
-            for (row, weight) in random.random_bool(0.6).then_some((new, 1)).into_iter().chain(old)
-            {
-                driver
-                    .push(port, one(&row, weight))
-                    .iter()
-                    .for_each(|rows| accumulate(&mut output, rows));
-                add(&mut bags[port], row, weight);
+        let mut driver = case.driver().limited(seed);
+        let (mut bags, mut output) = ([ModelBag::new(), ModelBag::new()], TextBag::new());
+        for _ in 0..30 {
+            let mut changes = Vec::new();
+            for _ in 0..random.random_range(1..6) {
+                let port = usize::from(random.random_bool(0.3));
+                let new: ModelRow =
+                    [3, 3, 8].map(|values| Some(random.random_range(0..values))).to_vec();
+                let old = bags[port].keys().find(|row| row[2] == new[2]).cloned();
+                let new = random.random_bool(0.7).then_some((new, 1));
+                for (row, weight) in new.into_iter().chain(old.map(|row| (row, -1))) {
+                    add(&mut bags[port], row.clone(), weight);
+                    changes.push((port, (row, weight)));
+                }
+            }
+            changes.shuffle(&mut random);
+            for (port, change) in changes {
+                let emitted = driver.push(port, chunk(&input, &[change]));
+                emitted.iter().for_each(|rows| accumulate(&mut output, rows));
             }
             let kind =
                 if random.random_bool(0.4) { BarrierKind::Checkpoint } else { BarrierKind::Plain };
             driver.barrier(kind).iter().for_each(|rows| accumulate(&mut output, rows));
-            assert_eq!(output, case.model(&bags), "seed {seed}");
+            assert_eq!(output, case.model(&bags), "{:?}, seed {seed}", case.node.kind);
             if kind == BarrierKind::Checkpoint && random.random_bool(0.6) {
                 driver.evict(random.random_range(0.0..1.0));
             }
+        }
+        assert_eq!(driver.spills > 0, driver.allowance.input_bytes == 1, "seed {seed}");
+    }
+}
+
+#[test]
+fn all_kinds_take_updates_with_and_without_a_stream_key() {
+    let columns = vec![("k", INT), ("v", INT), ("id", INT)];
+    for (kind, stream_key) in KINDS.into_iter().flat_map(|kind| [(kind, vec![]), (kind, vec![2])]) {
+        let mut case = JoinCase::new(kind, [columns.clone(), columns.clone()], [&[0], &[0]]);
+        (case.node.left.stream_key, case.node.right.stream_key) = (stream_key.clone(), stream_key);
+        check_updates(&case, 0..12);
+        check_updates(&case.less(1, 4), 12..24);
+    }
+}
+
+#[test]
+fn a_large_key_is_not_loaded() {
+    let columns = vec![("k", INT), ("v", INT), ("id", INT)];
+    let rows = |ids: std::ops::Range<i64>, weight| {
+        let rows = Vec::from_iter(ids.map(|id| (vec![Some(1), Some(1), Some(id)], weight)));
+        chunk(&schema(&columns), &rows)
+    };
+    for (kind, large) in KINDS.into_iter().flat_map(|kind| [(kind, 0), (kind, 1)]) {
+        let mut driver =
+            JoinCase::new(kind, [columns.clone(), columns.clone()], [&[0], &[0]]).driver();
+        (driver.allowance.load_bytes, driver.page_rows) = (1000, 50);
+        driver.push(large, rows(0..500, 1));
+        for (port, weight) in [(1 - large, 1), (large, -1), (1 - large, -1)] {
+            driver.barrier(BarrierKind::Checkpoint);
+            driver.evict(0.0);
+            driver.push(port, rows(0..1, weight));
+            driver.barrier(BarrierKind::Plain);
+            assert!(driver.state_rows() <= 2, "{kind:?}: {} rows", driver.state_rows());
         }
     }
 }

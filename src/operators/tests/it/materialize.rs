@@ -52,7 +52,7 @@ fn keyed() -> OperatorDriver {
 fn keyed_writes_the_net_change_of_each_key() {
     for seed in 0..200 {
         let mut random = eddyline_env::random::seeded(seed);
-        let mut driver = keyed();
+        let mut driver = keyed().limited(seed);
         let (mut rows, mut output): (BTreeMap<Option<i64>, ModelRow>, TextBag) = Default::default();
         let mut saved = (rows.clone(), output.clone());
         for epoch in 0..12 {
@@ -201,7 +201,8 @@ fn multiset_stores_multiplicities() {
         let tables = MemoryTables::new([table(1, "view", &columns, &[0, 1], 2)]);
         let mut driver = OperatorDriver::started(tables, |tables| {
             Box::new(MultisetMaterializer::new(tables.desc(T)).unwrap())
-        });
+        })
+        .limited(seed);
         let (mut bag, mut output): (ModelBag, TextBag) = Default::default();
         let mut saved = (bag.clone(), output.clone());
         for epoch in 0..12 {

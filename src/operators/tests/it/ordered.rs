@@ -111,7 +111,8 @@ fn first_rows_of_partitions_are_those_of_the_model() {
                 )
                 .unwrap(),
             )
-        });
+        })
+        .limited(seed / 2);
         let (mut bag, mut output) = (ModelBag::new(), TextBag::new());
         let mut saved = (bag.clone(), output.clone());
         for epoch in 0..10 {
