@@ -1,8 +1,10 @@
 //! jemalloc options, per-thread allocation counters, and purging.
 
-use std::ffi::{c_char, c_int, c_void};
-use std::ptr::null_mut;
 use tikv_jemalloc_ctl::thread::{self, ThreadLocal};
+use tikv_jemalloc_ctl::{arenas, raw};
+
+/// As in [`OPTIONS`].
+const DECAY_MS: isize = 500;
 
 /// Returns freed memory to the system after 500 ms, also for idle threads.
 ///
@@ -32,20 +34,13 @@ pub(crate) fn held_by_thread() -> i64 {
     COUNTERS.with(|counters| counters.as_ref().map_or(0, difference))
 }
 
-/// Returns the free pages of all arenas to the system now.
+/// Makes all arenas return free pages to the system at once, or again after [`DECAY_MS`].
 #[allow(unsafe_code)]
-pub(crate) fn purge() {
-    // The wrappers of `tikv_jemalloc_ctl` all read or write a value, which this command forbids.
-    unsafe extern "C" {
-        #[link_name = "_rjem_mallctl"]
-        fn mallctl(
-            name: *const c_char,
-            old: *mut c_void,
-            old_size: *mut usize,
-            new: *mut c_void,
-            new_size: usize,
-        ) -> c_int;
+pub(crate) fn set_purging(is_on: bool) {
+    // The arena of huge allocations is among them.
+    for arena in 0..arenas::narenas::read().unwrap_or(0) {
+        let name = format!("arena.{arena}.dirty_decay_ms\0");
+        // SAFETY: this setting is an `ssize_t`. An arena that is not in use gives an error.
+        unsafe { raw::write(name.as_bytes(), if is_on { 0 } else { DECAY_MS }) }.ok();
     }
-    // SAFETY: the name is a C string, and no value is passed. 4096 is `MALLCTL_ARENAS_ALL`.
-    unsafe { mallctl(c"arena.4096.purge".as_ptr(), null_mut(), null_mut(), null_mut(), 0) };
 }

@@ -74,7 +74,7 @@ fn main() -> ExitCode {
         return ExitCode::from(EXIT_USAGE);
     }
     eddyline_session::budget::install_meter(heap_unsafe::held_by_thread);
-    eddyline_ledger::MemoryLedger::global().pressure.set_purge(heap_unsafe::purge);
+    eddyline_ledger::MemoryLedger::global().pressure.install_purging(heap_unsafe::set_purging);
     if !matches!(
         cli.command,
         Some(

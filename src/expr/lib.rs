@@ -32,6 +32,7 @@ pub mod frames;
 pub mod functions;
 pub mod guard;
 pub mod index_terms;
+pub mod interrupt;
 pub mod intervals;
 mod legacy;
 pub mod let_binding;

@@ -82,9 +82,10 @@ pub fn has_allowance() -> bool {
     CEILING.get().is_some()
 }
 
-/// Fails with 53200 unless `bytes` more fit into the current allowance. Also a safepoint.
+/// Fails with 53200 unless `bytes` more fit into the current allowance. It also checks for an
+/// [interrupt](crate::interrupt).
 pub fn reserve(bytes: usize) -> Result<()> {
-    eddyline_env::watchdog::safepoint();
+    crate::interrupt::check()?;
     match CEILING.get() {
         Some(ceiling) if allocated().saturating_add_unsigned(bytes as u64) > ceiling => {
             Err(exceeded())

@@ -17,7 +17,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 pub struct MemoryPressure {
     is_high: AtomicBool,
     turn: Mutex<Option<QueryTurn>>,
-    purge: OnceLock<fn()>,
+    is_purging: AtomicBool,
+    set_purging: OnceLock<fn(bool)>,
 }
 
 struct QueryTurn {
@@ -27,21 +28,27 @@ struct QueryTurn {
 }
 
 impl MemoryPressure {
-    /// `purge` returns the allocator's free pages to the system.
-    pub fn set_purge(&self, purge: fn()) {
-        self.purge.get_or_init(|| purge);
+    /// `set` makes the allocator return free pages to the system at once, or after its usual delay.
+    pub fn install_purging(&self, set: fn(bool)) {
+        self.set_purging.get_or_init(|| set);
     }
 
-    pub fn purge(&self) {
-        self.purge.get().inspect(|purge| purge());
+    pub fn set_purging(&self, is_on: bool) {
+        if self.is_purging.swap(is_on, Ordering::Relaxed) != is_on {
+            self.set_purging.get().inspect(|set| set(is_on));
+        }
     }
 
     pub fn set_high(&self, is_high: bool) {
         self.is_high.store(is_high, Ordering::Relaxed);
     }
 
+    pub fn is_high(&self) -> bool {
+        self.is_high.load(Ordering::Relaxed)
+    }
+
     pub(crate) async fn wait_for_turn(&self, owner: u64) {
-        while self.is_high.load(Ordering::Relaxed) && !self.takes_turn(owner, clock::now()) {
+        while self.is_high() && !self.takes_turn(owner, clock::now()) {
             clock::sleep(RETRY_INTERVAL).await;
         }
     }

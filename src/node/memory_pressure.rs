@@ -19,6 +19,8 @@ const SHORT_INTERVAL: Duration = Duration::from_millis(50);
 const SHORTEST_INTERVAL: Duration = Duration::from_millis(10);
 /// The allocator takes this long to return what was freed.
 const RELEASE_TIME: Duration = Duration::from_millis(600);
+/// Bursts of work tend to follow each other.
+const PURGING_TIME: Duration = Duration::from_secs(5);
 /// The block cache fills within moments, and would be full again at the next burst.
 const REGROW_AFTER: Duration = Duration::from_secs(30);
 /// No reader is cancelled below this. The process needs most of a smaller limit for itself.
@@ -34,7 +36,7 @@ pub(super) async fn watch(store: Store, meta: MetaHandle) {
         [MemoryKind::BlockCache, MemoryKind::SharedBuffer].map(|kind| owner.reservation(kind));
     let (least_cache, most_cache) = plan.block_cache_bytes();
     let mut series = LedgerSeries::default();
-    let (mut exceeded_since, mut shrunk_at) = (None, None);
+    let (mut exceeded_since, mut shrunk_at, mut crowded_at) = (None, None, None);
     loop {
         cached.record(store.cached_bytes());
         buffered.record(store.buffered_bytes());
@@ -43,13 +45,10 @@ pub(super) async fn watch(store: Store, meta: MetaHandle) {
             let limits = meta.catalog().resource_groups.limits_of(&name);
             share.set_limits(limits.cpu_percent, limits.memory_percent);
         }
-        let mut used = used_bytes(plan);
+        let is_working = ledger.work_bytes() > plan.limit() / 64;
+        let used = purged_bytes(ledger, is_working, &mut crowded_at);
         let is_near = used > plan.pressure_bytes().max(MIN_CANCEL_BYTES);
         ledger.pressure.set_high(is_near);
-        if is_near {
-            ledger.pressure.purge();
-            used = used_bytes(plan);
-        }
         let ceiling = if is_near { plan.pressure_bytes() } else { plan.limit() };
         if used > ceiling {
             ledger.evict(used - ceiling);
@@ -66,7 +65,6 @@ pub(super) async fn watch(store: Store, meta: MetaHandle) {
             ledger.revoke_largest_reader(plan.large_reader_bytes());
             exceeded_since = None;
         }
-        let is_working = ledger.work_bytes() > plan.limit() / 64;
         let interval = if is_working && used > plan.limit() / 4 * 3 {
             SHORTEST_INTERVAL
         } else if is_working || used > plan.limit() / 2 {
@@ -76,6 +74,25 @@ pub(super) async fn watch(store: Store, meta: MetaHandle) {
         };
         clock::sleep(interval).await;
     }
+}
+
+/// The size of the process. Free pages leave it at once while it is crowded, and for a while after.
+/// That costs page faults, so caches alone may come nearer to the limit than work.
+fn purged_bytes(
+    ledger: &MemoryLedger,
+    is_working: bool,
+    crowded_at: &mut Option<clock::Instant>,
+) -> usize {
+    let (plan, used) = (ledger.plan(), used_bytes(ledger.plan()));
+    let most = if is_working { plan.limit() / 4 * 3 } else { plan.pressure_bytes() };
+    if used > most.max(MIN_CANCEL_BYTES) && crowded_at.replace(clock::now()).is_none() {
+        ledger.pressure.set_purging(true);
+        return used_bytes(plan);
+    }
+    if crowded_at.take_if(|at| at.elapsed() > PURGING_TIME).is_some() {
+        ledger.pressure.set_purging(false);
+    }
+    used
 }
 
 fn used_bytes(plan: MemoryPlan) -> usize {

@@ -2,11 +2,15 @@
 //!
 //! A [`CancelToken`] is set once and stays set; the session makes a new one for every statement.
 
+use datafusion::common::runtime::{JoinSetTracer, set_join_set_tracer};
 use eddyline_env::{clock, watchdog};
 use eddyline_expr::cancellation::CancellationCheck;
+use eddyline_expr::interrupt::Interrupt;
 use eddyline_ledger::{MemoryOwner, OwnerName};
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use std::any::Any;
 use std::future::Future;
 use std::sync::Arc;
 use std::task::Poll;
@@ -49,6 +53,33 @@ struct CancelState {
     reason: watch::Sender<Option<CancelReason>>,
     deadline: Mutex<Option<clock::Instant>>,
     owner: Option<MemoryOwner>,
+    interrupt: Arc<Interrupt>,
+}
+
+/// Gives the tasks that DataFusion spawns the interrupt of their query.
+struct InheritedInterrupt;
+
+type TaskOutput = Box<dyn Any + Send>;
+
+impl JoinSetTracer for InheritedInterrupt {
+    fn trace_future(&self, task: BoxFuture<'static, TaskOutput>) -> BoxFuture<'static, TaskOutput> {
+        match Interrupt::current() {
+            Some(interrupt) => Box::pin(interrupt.scope(task)),
+            None => task,
+        }
+    }
+
+    fn trace_block(
+        &self,
+        work: Box<dyn FnOnce() -> TaskOutput + Send>,
+    ) -> Box<dyn FnOnce() -> TaskOutput + Send> {
+        work
+    }
+}
+
+/// For the whole process. Later calls change nothing.
+pub(crate) fn inherit_interrupts() {
+    set_join_set_tracer(&InheritedInterrupt).ok();
 }
 
 impl CancelToken {
@@ -76,6 +107,12 @@ impl CancelToken {
             }
             first
         });
+        self.0.interrupt.set(self.reason().unwrap_or(reason).error());
+    }
+
+    /// Ends the statement's evaluations when it is cancelled.
+    pub(crate) fn interrupt(&self) -> Arc<Interrupt> {
+        self.0.interrupt.clone()
     }
 
     /// The reason, if it was set.
@@ -134,7 +171,7 @@ impl CancelToken {
             let mut cancelled = std::pin::pin!(self.cancelled());
             std::future::poll_fn(|context| {
                 self.check()?;
-                match work.as_mut().poll(context) {
+                match self.0.interrupt.enter(|| work.as_mut().poll(context)) {
                     Poll::Pending => {
                         cancelled.as_mut().poll(context).map(|reason| Err(reason.error()))
                     }

@@ -61,6 +61,7 @@ struct ServingEngineInner {
 impl ServingEngine {
     /// A serving engine over a store.
     pub fn new(store: Store, view: Arc<dyn ClusterView>, config: ServingConfig) -> Result<Self> {
+        crate::cancel::inherit_interrupts();
         let runtime = runtime(&config)?;
         let options = eddyline_expr::registry::session_config()
             .with_target_partitions(config.threads.max(1))

@@ -7,6 +7,7 @@
 //! [`failure`]. Handling SQL text, sending writes to the actors and waiting for commits belong to
 //! the session crate.
 
+mod attempts;
 pub mod cancel;
 mod cost;
 pub mod direct;

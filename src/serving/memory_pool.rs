@@ -7,6 +7,10 @@ use datafusion::execution::memory_pool::{
 use eddyline_ledger::{MemoryKind, MemoryOwner};
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// A sort, the merge of its spills and the operator that reads it each get a part of a divided pool.
+const DIVIDED_PARTS: usize = 3;
 
 /// A fair pool that the final merge of a sort may overdraw by half.
 ///
@@ -81,6 +85,7 @@ pub(crate) struct OwnedMemoryPool {
     shared: Arc<dyn MemoryPool>,
     held: Mutex<eddyline_ledger::MemoryReservation>,
     owner: MemoryOwner,
+    is_divided: AtomicBool,
 }
 
 impl OwnedMemoryPool {
@@ -89,7 +94,28 @@ impl OwnedMemoryPool {
             shared,
             owner: owner.clone(),
             held: Mutex::new(owner.reservation(MemoryKind::Query)),
+            is_divided: AtomicBool::new(false),
         }
+    }
+
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.held.lock().bytes()
+    }
+
+    /// Limits each operator to a part of the pool. Returns `false` if it has done so before.
+    pub(crate) fn divide(&self) -> bool {
+        !self.is_divided.swap(true, Ordering::Relaxed)
+    }
+
+    /// Whether an operator has to do without more, although the pool may have it.
+    fn withholds(&self, reservation: &MemoryReservation, additional: usize) -> bool {
+        let ledger = self.owner.ledger();
+        let exceeds_part = matches!(self.shared.memory_limit(), MemoryLimit::Finite(all)
+            if reservation.size() + additional > all / DIVIDED_PARTS);
+        exceeds_part && self.is_divided.load(Ordering::Relaxed)
+            || ledger.pressure.is_high()
+                && reservation.consumer().can_spill()
+                && reservation.size() > ledger.plan().large_reader_bytes()
     }
 }
 
@@ -127,13 +153,15 @@ impl MemoryPool for OwnedMemoryPool {
     }
 
     fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> Result<()> {
-        self.shared.try_grow(reservation, additional)?;
-        let mut held = self.held.lock();
-        let bytes = held.bytes() + additional;
-        if held.try_resize(bytes) {
-            return Ok(());
+        if !self.withholds(reservation, additional) {
+            self.shared.try_grow(reservation, additional)?;
+            let mut held = self.held.lock();
+            let bytes = held.bytes() + additional;
+            if held.try_resize(bytes) {
+                return Ok(());
+            }
+            self.shared.shrink(reservation, additional);
         }
-        self.shared.shrink(reservation, additional);
         resources_err!("{} could not reserve {additional} bytes.", reservation.consumer().name())
     }
 

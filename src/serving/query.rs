@@ -1,10 +1,9 @@
 //! Batch execution of a bound query with DataFusion over one read point.
 
+use crate::attempts::QueryAttempts;
 use crate::cancel::CancelToken;
 use crate::failure::{from_datafusion, into_datafusion};
-use crate::interrupt::interruptible;
-use crate::memory_pool::OwnedMemoryPool;
-use crate::physical::{self, BatchSizes};
+use crate::physical;
 use crate::pin::ReadPoint;
 use crate::profile::QueryProfile;
 use crate::provider::RelationTable;
@@ -18,13 +17,10 @@ use datafusion::common::DataFusionError;
 use datafusion::common::ParamValues;
 use datafusion::common::tree_node::Transformed;
 use datafusion::datasource::provider_as_source;
-use datafusion::execution::TaskContext;
 use datafusion::execution::memory_pool::MemoryPool;
-use datafusion::execution::runtime_env::RuntimeEnv;
 use datafusion::execution::session_state::{SessionState, SessionStateBuilder};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Expr, LogicalPlan, TableScan};
-use datafusion::physical_plan::execute_stream;
 use datafusion::scalar::ScalarValue;
 use eddyline_env::clock::StatementTime;
 use eddyline_env::spawn;
@@ -209,55 +205,6 @@ fn is_deep(plan: &LogicalPlan) -> bool {
     walked.is_err() || weight > LIMIT
 }
 
-pub(crate) const SERIAL_BATCH_ROWS: usize = 512;
-const RELEASE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
-
-/// After a sort has run out of memory: switches to one partition and small batches, unless that was
-/// tried.
-///
-/// Each partition's merge of spilled runs takes all memory that it can get, which may leave none
-/// for the others.
-fn fall_back_to_serial_sort(
-    state: &mut SessionState,
-    first: Option<&datafusion::common::Result<RecordBatch>>,
-) -> bool {
-    let Some(Err(error)) = first else { return false };
-    let DataFusionError::ResourcesExhausted(message) = error.find_root() else { return false };
-    let retries =
-        message.lines().take(1).any(|line| line.contains("Sort") || line.contains("TopK"))
-            && state.config().batch_size() > SERIAL_BATCH_ROWS;
-    if retries {
-        *state.config_mut() =
-            state.config().clone().with_target_partitions(1).with_batch_size(SERIAL_BATCH_ROWS);
-    }
-    retries
-}
-
-/// After a query has run out of memory: lets its `count(DISTINCT)` spill, unless that was tried.
-fn fall_back_to_grouped_counts(
-    plan: &mut LogicalPlan,
-    sizes: &BatchSizes,
-    first: Option<&datafusion::common::Result<RecordBatch>>,
-) -> bool {
-    let Some(Err(error)) = first.filter(|_| !sizes.has_side_effects()) else { return false };
-    if !matches!(error.find_root(), DataFusionError::ResourcesExhausted(_)) {
-        return false;
-    }
-    let split = eddyline_expr::cost::split_all_distinct_counts(plan.clone());
-    let Ok(Transformed { data, transformed: true, .. }) = split else { return false };
-    *plan = data;
-    sizes.reset();
-    true
-}
-
-/// The tasks of a failed attempt release their memory only when they next yield.
-async fn wait_for_release(pool: &dyn MemoryPool, reserved_before: usize) {
-    let deadline = eddyline_env::clock::now() + RELEASE_TIMEOUT;
-    while pool.reserved() > reserved_before && eddyline_env::clock::now() < deadline {
-        eddyline_env::clock::sleep(RELEASE_TIMEOUT / 200).await;
-    }
-}
-
 /// Starts a query. It is planned and computed on threads of its own.
 pub async fn run(
     states: &PlannerStates,
@@ -266,7 +213,7 @@ pub async fn run(
 ) -> Result<QueryRows> {
     let plan = resolve(run.query.plan.clone(), point)?;
     let plan = bind_parameters(plan, run.parameters)?;
-    let mut state = states.for_plan(&plan, &run);
+    let state = states.for_plan(&plan, &run);
     let plan = if run.optimize && run.without_rule != "simplify_expressions" {
         plan
     } else {
@@ -279,34 +226,16 @@ pub async fn run(
     let statistics =
         (run.optimize && run.without_rule != "join_order").then(|| states.statistics.clone());
     let start = if is_deep(&plan) { spawn::deep_query } else { spawn::query };
-    let task = start(StatementTime::current().scope(async move {
-        let check = cancel.as_check();
-        let mut plan = match scope_async(&check, optimized(plan, &state, statistics)).await {
+    let interrupt = cancel.interrupt();
+    let task = start(StatementTime::current().scope(interrupt.scope(async move {
+        let plan = match scope_async(&cancel.as_check(), optimized(plan, &state, statistics)).await
+        {
             Ok(Ok(plan)) => plan,
             Ok(Err(e)) => return drop(planned.send(Err(from_datafusion(e)))),
             Err(e) => return drop(planned.send(Err(e))),
         };
-        let sizes = BatchSizes::default();
-        let pool = state.runtime_env().memory_pool.clone();
-        let reserved = pool.reserved();
-        let runtime = Arc::new(RuntimeEnv {
-            memory_pool: Arc::new(OwnedMemoryPool::new(pool.clone(), &owner)),
-            ..RuntimeEnv::clone(state.runtime_env())
-        });
-        let attempt = async |plan: &LogicalPlan, state: &SessionState| {
-            let planning = state.query_planner().create_physical_plan(plan, state);
-            let physical = scope_async(&check, planning).await.map_err(into_datafusion)??;
-            let physical =
-                physical::finish(interruptible(physical, &cancel)?, plan, &sizes, &owner)?;
-            if let Some(profile) = &profile {
-                profile.keep(&physical);
-            }
-            execute_stream(
-                physical,
-                Arc::new(TaskContext::from(state).with_runtime(runtime.clone())),
-            )
-        };
-        let rows = match attempt(&plan, &state).await {
+        let mut attempts = QueryAttempts::new(plan, state, &owner, cancel, profile);
+        let rows = match attempts.start().await {
             Ok(rows) => rows,
             Err(e) => return drop(planned.send(Err(from_datafusion(e)))),
         };
@@ -315,23 +244,7 @@ pub async fn run(
             return;
         }
         let execution = async {
-            let mut rows = rows;
-            let mut next = rows.next().await;
-            loop {
-                let is_resized = sizes.should_restart();
-                let lacks_memory = !is_resized
-                    && (fall_back_to_serial_sort(&mut state, next.as_ref())
-                        || fall_back_to_grouped_counts(&mut plan, &sizes, next.as_ref()));
-                if !is_resized && !lacks_memory {
-                    break;
-                }
-                drop(rows);
-                if lacks_memory || state.config().batch_size() == SERIAL_BATCH_ROWS {
-                    wait_for_release(&*pool, reserved).await;
-                }
-                rows = attempt(&plan, &state).await.map_err(from_datafusion)?;
-                next = rows.next().await;
-            }
+            let (mut rows, mut next) = attempts.first_batch(rows).await.map_err(from_datafusion)?;
             while let Some(batch) = next {
                 let batch = batch.map_err(|error| sender.explained(from_datafusion(error)))?;
                 next = if sender.send(batch).await? { rows.next().await } else { None };
@@ -346,7 +259,7 @@ pub async fn run(
         if let Err(error) = ended {
             sender.fail(error).await;
         }
-    }));
+    })));
     let mut task = QueryTask(Some(task));
     let started = run.cancel.race(async { Ok(started.await) }).await?;
     match started {

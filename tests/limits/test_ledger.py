@@ -194,6 +194,9 @@ def test_a_top_n_reads_behind_its_head(tmp_path, key):
         "SELECT body, 100 * count(*) OVER (PARTITION BY owner) AS n FROM docs",
         "SELECT a.body, 20000 AS n FROM docs a JOIN docs b USING (id) WHERE a.body = b.body",
         "SELECT body, n FROM docs, (SELECT count(DISTINCT body) n FROM docs) c",
+        "SELECT body, n FROM docs, (SELECT max(n) n FROM (SELECT count(DISTINCT body) n FROM docs GROUP BY ROLLUP (owner)) r) c",
+        "SELECT body, n FROM docs, (SELECT count(DISTINCT body) n, count(*) m FROM (TABLE docs ORDER BY id LIMIT 20000) l) c WHERE m = n",
+        "SELECT body, 100 * count(*) OVER (PARTITION BY owner) + rank() OVER (ORDER BY id DESC) - 1 AS n FROM docs",
     ],
 )
 def test_large_operators_of_a_query_spill(documents, query):
@@ -216,6 +219,44 @@ def test_a_spilled_window_equals_postgres(server, postgres, call):
     windowed = f"SELECT n, body, {call} AS w FROM ({rows}) r OFFSET 0"
     query = f"SELECT n, md5(body), w FROM ({windowed}) q WHERE n % 97 = 0 ORDER BY n"
     assert server.rows(query) == postgres.rows(query)
+
+
+def test_distinct_counts_that_can_spill_equal_postgres(tmp_path, postgres):
+    server = Server(
+        tmp_path / "server", EDDYLINE_FAILPOINTS="serving_group_counts=error"
+    )
+    values = "n % 3 a, nullif(n % 4, 0)::float8 b, nullif(n % 7, 1) x, (n % 5)::text y"
+    calls = (
+        "count(DISTINCT x), count(*), count(DISTINCT y) FILTER (WHERE x > 2), sum(x)"
+    )
+    for count in (0, 200):
+        rows = f"(SELECT {values} FROM generate_series(1, {count}) n ORDER BY n LIMIT 150) r"
+        for shown, keys in [
+            (calls, "()"),
+            ("count(DISTINCT x), count(DISTINCT y)", "()"),
+            (f"a, b, {calls}", "a, b"),
+            (f"a + 1, b, grouping(a + 1, b), {calls}", "CUBE (a + 1, b)"),
+            (
+                "x, a, grouping(x), count(DISTINCT x)",
+                "GROUPING SETS ((), x, (a, x), x, ())",
+            ),
+        ]:
+            query = f"SELECT {shown} FROM {rows} GROUP BY {keys}"
+            expected = sorted(postgres.rows(query), key=repr)
+            assert sorted(server.rows(query), key=repr) == expected, query
+
+
+@pytest.mark.full
+def test_an_iceberg_sink_of_900_columns(limited, tmp_path):
+    columns = ", ".join(f"n + {at} AS c{at}" for at in range(900))
+    limited.run(
+        f"CREATE TABLE t AS SELECT {columns} FROM generate_series(1, 40000) n",
+        f"CREATE SINK k FROM t WITH (connector = 'iceberg', warehouse.path = '{tmp_path / 'lake'}',"
+        " database.name = 'd', table.name = 't', create_table_if_not_exists = 'true',"
+        " type = 'append-only', force_append_only = 'true', commit_checkpoint_interval = '1')",
+    )
+    limited.expect("SELECT delivered FROM eddy_catalog.sinks", [("40000",)])
+    assert_within_limit(limited)
 
 
 @pytest.mark.full

@@ -1,8 +1,11 @@
 """Nested constructs take no exponential time, and planning can be cancelled."""
 
+import contextlib
+from pathlib import Path
+
 import pytest
 
-from harness import Server, connect, start_for_fixture, state, texts
+from harness import Server, connect, start_for_fixture, state, texts, until
 from limits.constructs import CONSTRUCTS, SCHEMA
 from limits.reference_constructs import reference_constructs
 
@@ -168,6 +171,35 @@ def test_a_timeout_ends_planning(client, statement):
     client.execute("SET statement_timeout = 300")
     assert state(client, statement) == "57014"
     assert texts(client, "SELECT i FROM t") == [("1",)]
+
+
+SLOW_CALL = "translate(repeat(n::text, 20000), repeat('abc', 20), 'x')"
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        f"SELECT length(md5({SLOW_CALL})) FROM generate_series(1, 1000000) n",
+        f"SELECT n % 2, max(md5({SLOW_CALL})) FROM generate_series(1, 1000000) n GROUP BY 1",
+        "SELECT a @> a FROM (SELECT array_agg(n) a FROM generate_series(1, 300000) n) s",
+    ],
+    ids=["projection", "aggregate", "one value"],
+)
+def test_a_timeout_ends_an_evaluation(shared_server, client, statement):
+    client.execute("SET statement_timeout = '2s'")
+    assert state(client, statement) == "57014"
+    until(lambda: computing_threads(shared_server), 0, 20)
+
+
+def computing_threads(server):
+    """Of those that run queries."""
+    tasks = [Path(f"/proc/{process.pid}/task") for process in server.processes]
+    stats = [path for folder in tasks for path in folder.glob("*/stat")]
+    count = 0
+    for path in stats:
+        with contextlib.suppress(OSError):
+            count += "(query) R" in path.read_text()
+    return count
 
 
 def test_a_timeout_ends_parsing(client):

@@ -17,7 +17,7 @@ const MAX_DISTINCT_VALUES: f64 = 100_000.0;
 const MAX_REPETITIONS: f64 = 32.0;
 
 /// What `count(DISTINCT)` counts: NULL for a row that fails its FILTER.
-fn counted(call: &Expr) -> Option<Expr> {
+pub(super) fn counted(call: &Expr) -> Option<Expr> {
     let Expr::AggregateFunction(call) = call.clone().unalias_nested().data else { return None };
     let ("count", true, [value]) = (call.func.name(), call.params.distinct, &call.params.args[..])
     else {
@@ -160,7 +160,7 @@ impl CardinalityEstimator<'_> {
 
 /// The same for each one, once the query has run out of memory. Few values may be large.
 pub fn split_all_distinct_counts(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
-    split_counts(plan, &|_, _| true)
+    split_counts(plan, &|_, _| true)?.transform_data(super::distinct_sets::stage_all)
 }
 
 fn split_counts(

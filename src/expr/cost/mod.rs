@@ -2,9 +2,10 @@
 //! alone what it has no statistics for.
 //!
 //! `statistics` describes a relation, `estimate` derives the rows of a plan, `join_order` reorders
-//! joins, and `batch` has the rewrites that only suit a query.
+//! joins, and `batch` and `distinct_sets` have the rewrites that only suit a query.
 
 mod batch;
+mod distinct_sets;
 mod estimate;
 mod join_order;
 mod statistics;

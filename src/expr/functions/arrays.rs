@@ -4,6 +4,7 @@
 use super::kernel::KernelCall;
 use super::types::ArgType;
 use super::{Overload, ResultType};
+use crate::interrupt;
 use crate::memory;
 use crate::ordering::comparable;
 use arrow::array::{
@@ -13,7 +14,6 @@ use arrow::array::{
 use arrow::buffer::OffsetBuffer;
 use arrow::compute::{SortOptions, interleave};
 use arrow::datatypes::{DataType, Field, Int32Type};
-use eddyline_env::watchdog;
 use eddyline_types::{Error, Result, SqlState};
 use std::ops::Range;
 use std::sync::Arc;
@@ -291,13 +291,14 @@ fn compare(call: &KernelCall<'_>, part: usize, whole: usize, all: bool) -> Resul
     let each = |row: usize| {
         let (part, whole) = (range(call, part, row)?, range(call, whole, row)?);
         let is_in = |at: usize| {
-            watchdog::safepoint();
-            parts.is_valid(at)
+            interrupt::check().is_ok()
+                && parts.is_valid(at)
                 && whole.clone().any(|other| wholes.is_valid(other) && same(at, other).is_eq())
         };
         Some(if all { part.clone().all(is_in) } else { part.clone().any(is_in) })
     };
-    Ok(Arc::new((0..call.rows).map(each).collect::<BooleanArray>()))
+    let results = BooleanArray::from_iter((0..call.rows).map(each));
+    interrupt::check().map(|()| Arc::new(results) as ArrayRef)
 }
 
 /// The elements with their ordinals.

@@ -431,7 +431,7 @@ macro_rules! functions {
                         if <$out as KernelType>::IS_VARIABLE {
                             $crate::memory::check()?;
                         } else {
-                            eddyline_env::watchdog::safepoint();
+                            $crate::interrupt::check()?;
                         }
                     }
                     Ok(<$out as KernelType>::finish(out))

@@ -13,7 +13,7 @@
 
 use super::adapter::{AdapterExec, is_transparent};
 use super::{Plan, unnest};
-use crate::query::SERIAL_BATCH_ROWS;
+use crate::attempts::SERIAL_BATCH_ROWS;
 use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
 use datafusion::config::ConfigOptions;

@@ -5,7 +5,6 @@ use super::syntax::{JsonPath, PathAccessor, PathExpr, PathPredicate};
 use crate::errors::is_data_error;
 use crate::functions::parse_times::TemplateValue;
 use crate::functions::regexes::is_match;
-use eddyline_env::watchdog;
 use eddyline_types::json::{self, Json, JsonKind, ObjectBuilder, order};
 use eddyline_types::numeric::{Numeric, Rounding};
 use eddyline_types::time_zone::Zone;
@@ -438,7 +437,7 @@ impl<'a> PathEvaluator<'a, '_> {
     }
 
     fn test(self, predicate: &PathPredicate) -> Result<Option<bool>> {
-        watchdog::safepoint();
+        crate::interrupt::check()?;
         Ok(match predicate {
             PathPredicate::Logical(decisive, left, right) => match self.test(left)? {
                 left if left == Some(*decisive) => left,
