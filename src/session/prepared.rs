@@ -249,7 +249,11 @@ impl<'a> BindEnvironment<'a> {
                 (!matches!(feed.to, FeedDestination::Cursor(_))).then(|| feed.output.clone()),
             ),
             BoundStatement::Dml(dml) => {
-                (dml.parameters.clone(), dml.returning.as_ref().map(|r| r.output.clone()))
+                let parameters = match &dml.parameter_rows[..] {
+                    [] => dml.parameters.clone(),
+                    cells => cells.iter().map(|(given, _)| given.clone()).collect(),
+                };
+                (parameters, dml.returning.as_ref().map(|r| r.output.clone()))
             }
             BoundStatement::Explain { json: true, .. }
             | BoundStatement::ExplainExecute { json: true, .. } => (Vec::new(), Some(json_plan())),

@@ -215,10 +215,38 @@ def test_a_long_insert_of_parameters_equals_postgres(server, postgres):
 
 
 @pytest.mark.parametrize(
-    ("limit", "clause"), [("128MiB", ""), ("1GiB", " ON CONFLICT DO NOTHING")]
+    "clauses",
+    [
+        "ON CONFLICT DO NOTHING RETURNING k, v",
+        "ON CONFLICT (k) DO UPDATE SET v = t.v || excluded.v WHERE t.k % 3 = 0 RETURNING *",
+        "RETURNING id",
+        "RETURNING nothing",
+    ],
 )
-def test_28000_parameters_fit(tmp_path, limit, clause):
-    server = Server(tmp_path / "server", EDDYLINE_MEMORY_LIMIT=limit)
+def test_the_clauses_of_a_long_insert_equal_postgres(server, postgres, clauses):
+    def outcomes(connection):
+        connection.execute(
+            "DROP TABLE IF EXISTS t; CREATE TABLE t (k int PRIMARY KEY, v varchar(9),"
+            " id serial, twice int GENERATED ALWAYS AS (2 * k) STORED)"
+        )
+        batches = [range(400), range(900, 200, -1), [7, 1000] * 200]
+        for keys in batches if "CONFLICT" in clauses else batches[:1]:
+            statement = f"{insert('t', ['?', '?'], len(keys))} {clauses}"
+            values = [cell for key in keys for cell in (key, str(key))]
+            try:
+                yield (
+                    psycopg.RawCursor(connection).execute(statement, values).fetchall()
+                )
+            except psycopg.Error as error:
+                yield error.sqlstate, error.diag.statement_position
+        yield texts(connection, "SELECT * FROM t ORDER BY k")
+
+    assert list(outcomes(server.connection)) == list(outcomes(postgres.connection))
+
+
+@pytest.mark.parametrize("clause", ["", " ON CONFLICT DO NOTHING", " RETURNING a"])
+def test_28000_parameters_fit(tmp_path, clause):
+    server = Server(tmp_path / "server", EDDYLINE_MEMORY_LIMIT="128MiB")
     server.run("CREATE TABLE t (a bigint PRIMARY KEY, b text, c float8, d boolean)")
     statement = insert("t", ["?::BIGINT", "?::VARCHAR", "?", "?"], 7000) + clause
     values = [cell for n in range(7000) for cell in (n, str(n), n / 2, n % 2 == 0)]

@@ -145,10 +145,11 @@ async fn short_rows(
         Some(read) => Some(lookup::read(point, read).await?),
         None => None,
     };
-    let rows = stored.as_ref().map_or(1, RecordBatch::num_rows);
+    let given = request.parameters.first().map_or(1, |parameter| parameter.len());
+    let rows = stored.as_ref().map_or(given, RecordBatch::num_rows);
     let mut columns: Vec<ArrayRef> = stored.iter().flat_map(|b| b.columns()).cloned().collect();
     for parameter in request.parameters {
-        columns.push(if rows == 1 {
+        columns.push(if rows == given {
             parameter.clone()
         } else {
             arrow::compute::take(parameter, &UInt32Array::from(vec![0; rows]), None)?

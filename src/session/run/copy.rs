@@ -90,12 +90,10 @@ pub(crate) fn rows_of_parameters(
     if types.is_empty() {
         return Ok(rows.clone());
     }
-    let columns = rows.schema_ref().fields().iter().enumerate().map(|(at, field)| {
-        let cells = parameters.iter().skip(at).step_by(rows.num_columns());
-        let cells = cells.map(|cell| assign(cell, &types[at].1)).collect::<Result<Vec<_>>>()?;
-        let column = arrow::compute::concat(&Vec::from_iter(cells.iter().map(AsRef::as_ref)))?;
-        assign(&column, field.data_type())
-    });
+    let columns =
+        crate::write::statement::parameter_columns(&types[..rows.num_columns()], parameters)?;
+    let columns = columns.iter().zip(rows.schema_ref().fields());
+    let columns = columns.map(|(column, field)| assign(column, field.data_type()));
     Ok(RecordBatch::try_new(rows.schema(), columns.collect::<Result<_>>()?)?)
 }
 

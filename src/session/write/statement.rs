@@ -10,6 +10,8 @@ use super::{commit, constraints, isolation, locks};
 use crate::outcome::{CommandTag, StatementOutcome};
 use crate::session::Session;
 use arrow::array::{ArrayRef, BinaryArray, RecordBatch};
+use arrow::datatypes::DataType;
+use eddyline_expr::assignment::assign;
 use eddyline_protocol::constraint::OnDuplicate;
 use eddyline_protocol::control::{DmlChanges, DmlKind, LockTarget};
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
@@ -40,7 +42,9 @@ pub(crate) async fn run(
     session.check_table_writable(dml.relation, dml.kind.command())?;
     let is_own =
         session.isolation() >= IsolationLevel::RepeatableRead && session.begin_autocommit();
-    let done = run_once(session, dml, parameters, cancel).await;
+    let first_row = dml.parameter_rows.get(..dml.parameters.len()).filter(|row| !row.is_empty());
+    let columns = first_row.map(|types| parameter_columns(types, parameters)).transpose()?;
+    let done = run_once(session, dml, columns.as_deref().unwrap_or(parameters), cancel).await;
     let (outcome, epoch) = commit::end_autocommit(session, is_own, done, cancel).await?;
     Ok(StatementOutcome { epoch: epoch.or(outcome.epoch), ..outcome })
 }
@@ -505,4 +509,17 @@ pub(crate) async fn write(
     let collected =
         Box::pin(constraints::collect_checked(session, vec![(table, changes)], cancel)).await;
     commit::end_autocommit(session, is_own, collected, cancel).await.map(|((), epoch)| epoch)
+}
+
+/// Turns rows of parameters into columns. `types` are those of the first row.
+pub(crate) fn parameter_columns(
+    types: &[(DataType, DataType)],
+    parameters: &[ArrayRef],
+) -> Result<Vec<ArrayRef>> {
+    let column = |(at, (_, inferred)): (usize, &(DataType, DataType))| {
+        let cells = parameters.iter().skip(at).step_by(types.len());
+        let cells = cells.map(|cell| assign(cell, inferred)).collect::<Result<Vec<_>>>()?;
+        Ok(arrow::compute::concat(&Vec::from_iter(cells.iter().map(AsRef::as_ref)))?)
+    };
+    types.iter().enumerate().map(column).collect()
 }

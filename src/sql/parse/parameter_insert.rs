@@ -8,7 +8,7 @@ use eddyline_types::Result;
 use sqlparser::ast::{self, DataType as Type, Expr, ObjectName, SetExpr};
 use std::sync::Arc;
 
-/// INSERT INTO name (columns) VALUES ($1, $2), ($3, $4), ...
+/// INSERT INTO name (columns) VALUES ($1, $2), ($3, $4), ... and clauses without parameters
 #[derive(Clone, Debug)]
 pub struct ParameterInsertTree {
     pub name: ObjectName,
@@ -17,12 +17,19 @@ pub struct ParameterInsertTree {
     pub rows: usize,
     /// Where the first row ends in the text.
     first_end: usize,
+    /// Where ON CONFLICT or RETURNING begins.
+    clauses_start: Option<usize>,
 }
 
 impl ParameterInsertTree {
-    /// The statement with only its first row.
+    pub fn has_clauses(&self) -> bool {
+        self.clauses_start.is_some()
+    }
+
+    /// The statement with only its first row. The positions of its clauses are not preserved.
     pub fn first(&self, parsed: &ParsedStatement) -> Result<ParsedStatement> {
-        single(parse_statements(&parsed.text[..self.first_end])?, parsed)
+        let clauses = self.clauses_start.map_or("", |start| &parsed.text[start..]);
+        single(parse_statements(&[&parsed.text[..self.first_end], clauses].concat())?, parsed)
     }
 
     /// The statement parsed without the fast path.
@@ -89,14 +96,23 @@ pub(super) fn long_insert(text: &str) -> Option<ParsedStatement> {
         rest = after_row(next.trim_start(), &separators, rows * width)?;
         rows += 1;
     }
-    if !matches!(rest.trim(), "" | ";") {
+    let (rows_end, clauses) = (text.len() - rest.len(), rest.trim_end());
+    let clauses = clauses.strip_suffix(';').unwrap_or(clauses).trim_end();
+    if clauses.contains(['$', ';']) {
         return None;
     }
-    let (name, insert) = insert_head(&text[..first_end])?;
-    let SetExpr::Values(values) = &*insert.source?.body else { return None };
-    let cells = values.rows.first().filter(|cells| cells.len() == width)?;
-    let text = &text[..text.len() - rest.len()];
-    let tree = ParameterInsertTree { name, columns: insert.columns, width, rows, first_end };
+    let (name, insert) = insert_head(&[&text[..first_end], clauses].concat())?;
+    let query = insert.source?;
+    let SetExpr::Values(values) = &*query.body else { return None };
+    let is_whole =
+        query.order_by.is_none() && query.limit_clause.is_none() && query.fetch.is_none();
+    let [cells] = &values.rows[..] else { return None };
+    if cells.len() != width || !is_whole {
+        return None;
+    }
+    let text = &text[..rows_end + clauses.len()];
+    let (columns, clauses_start) = (insert.columns, (!clauses.is_empty()).then_some(rows_end));
+    let tree = ParameterInsertTree { name, columns, width, rows, first_end, clauses_start };
     cells.iter().all(is_parameter).then(|| ParsedStatement {
         text: text.to_owned(),
         offset: 0,
@@ -117,6 +133,7 @@ mod tests {
             Some((tree.rows, tree.width))
         };
         assert_eq!(rows("($1, $2::TEXT),\n($3, $4::TEXT) ,($5, $6::TEXT);"), Some((3, 2)));
+        assert_eq!(rows("($1), ($2) ON CONFLICT DO NOTHING RETURNING a ;"), Some((2, 1)));
         for values in [
             "($1), ($1)",
             "($2), ($1)",
@@ -129,7 +146,10 @@ mod tests {
             "($1::varchar(2)), ($2::varchar(2))",
             "('$1'), ('$2')",
             "($1), ($2),",
-            "($1), ($2) RETURNING a",
+            "($1), ($2) RETURNING $1",
+            "($1), ($2) LIMIT 1",
+            "($1), ($2) UNION SELECT 1",
+            "($1), ($2) /* a comment */, (3)",
             "($1), ($2); SELECT 1",
         ] {
             assert_eq!(rows(values), None, "{values}");

@@ -522,6 +522,9 @@ pub struct DmlStatement {
     pub rows: BoundQuery,
     /// Types of `$1`, `$2`, ...
     pub parameters: Vec<DataType>,
+    /// For a long INSERT of parameters: the type that each is sent in, and the one that it is
+    /// converted to. All else is bound for its first row, and `short` gets a column for each cell.
+    pub parameter_rows: Vec<(DataType, DataType)>,
     /// RETURNING.
     pub returning: Option<ReturningClause>,
     /// User relations that `rows` reads.

@@ -3,7 +3,7 @@
 use super::{copy, numbering};
 use crate::bind::{Binder, dml, privileges};
 use crate::parse::{BulkInsertTree, ParameterInsertTree, StatementTree};
-use crate::statement::{BoundStatement, CopyOptions, ParsedStatement};
+use crate::statement::{BoundStatement, CopyOptions, DmlStatement, ParsedStatement};
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::datatypes::{DataType, Field, Schema};
 use eddyline_protocol::ColumnDef;
@@ -55,11 +55,13 @@ pub fn bind_parameter_rows(
     tree: &ParameterInsertTree,
 ) -> Result<BoundStatement> {
     let planned = || bind_planned(binder, &tree.planned(binder.parsed)?, &binder.types);
-    let inferred = match bind_planned(binder, &tree.first(binder.parsed)?, &[]) {
-        Ok(BoundStatement::Dml(first)) => first.parameters.clone(),
-        Err(error) if binder.types.iter().all(Option::is_none) => return Err(error),
+    let has_types = binder.types.iter().any(Option::is_some);
+    let first = match bind_planned(binder, &tree.first(binder.parsed)?, &[]) {
+        Ok(BoundStatement::Dml(first)) => first,
+        Err(error) if !has_types && !tree.has_clauses() => return Err(error),
         _ => return planned(),
     };
+    let inferred = &first.parameters;
     let relation = binder.target(&tree.name, "insert into")?;
     let (_, mut targets) = dml::insert_targets(binder, &relation, &tree.columns)?;
     targets.truncate(tree.width);
@@ -74,10 +76,19 @@ pub fn bind_parameter_rows(
         converts(inferred, &column.ty.data_type) && column.ty.interval_fields().is_none()
     };
     if binder.types.len() > parameters.len()
-        || !columns.iter().zip(&inferred).all(is_plain)
+        || !columns.iter().zip(inferred).all(is_plain)
         || !parameters.iter().all(|(given, inferred)| converts(given, inferred))
     {
         return planned();
+    }
+    if tree.has_clauses() {
+        return match first.short {
+            Some(_) => Ok(BoundStatement::Dml(Box::new(DmlStatement {
+                parameter_rows: parameters,
+                ..*first
+            }))),
+            None => planned(),
+        };
     }
     let fields = columns.iter().map(|of| Field::new(&of.name, of.ty.data_type.clone(), true));
     Ok(BoundStatement::InsertRows {

@@ -116,6 +116,7 @@ impl TableModification {
             short,
             rows: BoundQuery { plan, output: Arc::new(Schema::new(fields)) },
             parameters: parameters.to_vec(),
+            parameter_rows: Vec::new(),
             returning,
             reads: binder.reads.borrow().iter().copied().collect(),
             conflict: conflict
