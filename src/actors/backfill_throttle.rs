@@ -1,5 +1,5 @@
-//! Paces a shard's backfill: by its job's rate limit, and by one memory budget for all backfills of
-//! the node.
+//! Paces a shard's backfill: by its job's rate limit, by the time for which it may delay writers, and
+//! by one memory budget for all backfills of the node.
 //!
 //! Operators hold what was read until a checkpoint lets them evict it. So the budget counts the
 //! bytes read since each shard's last one.
@@ -15,6 +15,11 @@ use std::time::Duration;
 const MAX_BURST_SECONDS: f64 = 1.0;
 /// A waiting reader gets no barriers, so it polls for a new rate limit.
 const RATE_POLL_SECONDS: f64 = 0.1;
+
+/// The work on one epoch of a backfill that writers should not wait for.
+const PACED_EPOCH_NANOS: u64 = 250_000_000;
+/// How much the rows of such an epoch may grow at once. Later rows may be slower.
+const MAX_PACE_GROWTH: u64 = 16;
 
 /// The memory budget of a node's backfills.
 pub struct BackfillBudget {
@@ -53,6 +58,10 @@ pub struct BackfillThrottle {
     /// The rate limit, and the time and progress when it took effect.
     baseline: Option<(Option<f64>, u64, u64)>,
     has_requested_checkpoint: bool,
+    /// The rows that an epoch may read, if it is paced.
+    pace: Option<u64>,
+    /// Those of the last epoch, and of this one.
+    epoch_rows: [u64; 2],
     rows_read: metrics::Counter,
 }
 
@@ -67,6 +76,8 @@ impl BackfillThrottle {
             refilled_nanos: None,
             baseline: None,
             has_requested_checkpoint: false,
+            pace: None,
+            epoch_rows: [0; 2],
             rows_read,
         }
     }
@@ -93,6 +104,18 @@ impl BackfillThrottle {
         }
     }
 
+    /// Begins an epoch. `work_nanos` is what the job has needed for the one before the last, whose
+    /// barrier has passed all its shards; `None`: it is not paced.
+    pub fn pace(&mut self, work_nanos: Option<u64>) {
+        let [measured, last] = self.epoch_rows;
+        self.epoch_rows = [last, 0];
+        self.pace = work_nanos.map(|nanos| match measured {
+            0 => self.pace.unwrap_or(1),
+            rows => (rows.saturating_mul(PACED_EPOCH_NANOS) / nanos.max(1))
+                .clamp(1, rows.saturating_mul(MAX_PACE_GROWTH)),
+        });
+    }
+
     /// Charges what was read, and sets the next allowance. `buffered`: bytes that wait for their
     /// upload. Returns whether a checkpoint must be requested to free the budget.
     pub fn charge(&mut self, scan: &mut ScanCredit, buffered: u64) -> bool {
@@ -106,7 +129,10 @@ impl BackfillThrottle {
         // Every scan gets a page per checkpoint, so the pages of all must fit.
         scan.page_bytes = Some(limit / self.budget.scans.load(Ordering::Relaxed) / 2);
         let is_full = self.held > 0 && used + buffered / 2 > limit;
-        scan.allowed_rows = if is_full { Some(0) } else { self.tokens.map(|tokens| tokens as u64) };
+        self.epoch_rows[1] += rows;
+        let paced = self.pace.map(|pace| pace.saturating_sub(self.epoch_rows[1]));
+        let limits = [is_full.then_some(0), self.tokens.map(|tokens| tokens as u64), paced];
+        scan.allowed_rows = limits.into_iter().flatten().min();
         is_full && !std::mem::replace(&mut self.has_requested_checkpoint, true)
     }
 

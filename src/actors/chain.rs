@@ -8,6 +8,7 @@ use crate::dispatch::ShardOutputs;
 use crate::error_log::ErrorLog;
 use crate::expansion::ShardExpansion;
 use crate::memory::StateMemory;
+use crate::slowness::SlownessWatch;
 use crate::state::StateReader;
 use crate::stats::{OperatorStats, ShardStats, add, get};
 use eddyline_env::{clock, spawn};
@@ -128,6 +129,11 @@ pub struct ShardContext {
     pub group: Option<Arc<GroupShare>>,
     /// How many shards of its fragment may run on this node.
     pub local_shards: usize,
+    /// Set if its job reads other jobs.
+    pub slowness: Option<Arc<SlownessWatch>>,
+    /// The epoch's time in operators, in functions and in pauses for its group. Waits for the store
+    /// and for readers are not its job's fault.
+    pub work_nanos: u64,
 }
 
 impl ShardContext {
@@ -156,6 +162,7 @@ impl ShardContext {
     pub async fn pause_for_group(&mut self) {
         let debt = self.group.as_ref().and_then(|group| group.debt());
         if let Some(debt) = debt.filter(|_| !self.is_cancelled()) {
+            self.work_nanos += debt.min(MAX_GROUP_PAUSE).as_nanos() as u64;
             Box::pin(clock::sleep(debt.min(MAX_GROUP_PAUSE))).await;
         }
     }
@@ -511,11 +518,14 @@ impl OperatorChain {
         ctx: &mut ShardContext,
     ) -> Result<(), ShardFailure> {
         requests.iter().try_for_each(|request| self.count_spill(level, request))?;
+        let called_at =
+            matches!(requests[..], [StateRequest::Function(_)]).then(clock::monotonic_nanos);
         // On a remote store, each would otherwise wait for its own round of requests.
         let answers: Vec<_> =
             requests.into_iter().map(|request| ctx.reader.answer(request)).collect();
         let answers =
             futures::future::try_join_all(answers).await.map_err(|e| self.failure(level, e))?;
+        ctx.work_nanos += called_at.map_or(0, |start| clock::monotonic_nanos() - start);
         for mut parts in answers {
             while let Some(rows) = parts.next().await {
                 let rows = rows.map_err(|e| self.failure(level, e))?;
@@ -604,6 +614,13 @@ impl OperatorChain {
         if !slot.cx.errors.is_empty() {
             ctx.errors.take(&slot.name, &mut slot.cx.errors);
         }
+        ctx.work_nanos += slot.call_nanos;
+        let result = result.and_then(|value| {
+            ctx.slowness
+                .iter()
+                .try_for_each(|watch| watch.check_work(ctx.work_nanos))
+                .map(|()| value)
+        });
         self.is_broken |= result.is_err();
         result.map_err(|error| self.failure(level, error))
     }

@@ -41,6 +41,8 @@ pub struct ShardStats {
     pub errors: AtomicU64,
     /// Time in operators and dispatch.
     pub busy_nanos: AtomicU64,
+    /// Its [work](crate::chain::ShardContext::work_nanos) on the last epoch that it has closed.
+    pub epoch_work_nanos: AtomicU64,
     /// Time waiting for credits of receivers.
     pub blocked_nanos: AtomicU64,
     /// Time between the first and the last channel's barrier.

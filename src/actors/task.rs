@@ -15,7 +15,6 @@ use crate::input::{InputEvent, ShardInput};
 use crate::memory::ShardMemory;
 use crate::message::{InjectedBarrier, MailboxMessage};
 use crate::shard_registry::{BarrierAck, ShardRegistry};
-use crate::slowness::SlownessWatch;
 use crate::stats::{JobMetrics, add, get};
 use eddyline_env::{clock, failpoint};
 use eddyline_operators::IngestEvent;
@@ -92,8 +91,6 @@ pub struct ShardTask {
     /// Set until its backfill is complete.
     pub throttle: Option<BackfillThrottle>,
     pub difference: Option<Box<ShardDifference>>,
-    /// Set if its job reads other jobs.
-    pub slowness: Option<Arc<SlownessWatch>>,
 }
 
 enum ShardEvent {
@@ -117,7 +114,7 @@ impl ShardTask {
         self.load().await?;
         // The receiver is gone if the build was aborted; the worker then stops this task.
         let _ = ready.send(());
-        let slowness = self.slowness.clone();
+        let slowness = self.ctx.slowness.clone();
         loop {
             let event = self.next().await?;
             let start = clock::monotonic_nanos();
@@ -527,6 +524,7 @@ impl ShardTask {
             options().backfill_rate_limit.map(|rows| rows as f64 / f64::from(self.identity.shards));
         *self.ctx.stats.backfill.lock() =
             throttle.refill(rate, self.chain.scan_credit().progress, clock::monotonic_nanos());
+        throttle.pace(self.shard_registry.paced_work_nanos(self.identity.job));
         if barrier.writes_state() {
             throttle.checkpoint();
             self.throttle.take_if(|_| self.chain.is_backfilled());
@@ -631,7 +629,9 @@ impl ShardTask {
 
     fn report(&mut self, injected: &InjectedBarrier) {
         self.woke = false;
-        self.slowness.iter().for_each(|watch| watch.end_epoch());
+        self.ctx.slowness.iter().for_each(|watch| watch.end_epoch());
+        let work_nanos = std::mem::take(&mut self.ctx.work_nanos);
+        self.ctx.stats.epoch_work_nanos.store(work_nanos, Ordering::Relaxed);
         if matches!(self.activity, SourceActivity::Awake(last) if clock::monotonic_nanos() - last > SOURCE_AWAKE_NANOS)
         {
             self.activity = SourceActivity::Asleep;

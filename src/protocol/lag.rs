@@ -1,7 +1,7 @@
 //! Views that have fallen behind their inputs, so that writers do not wait for them. Decision 0052
 //! has the reasons.
 
-use crate::catalog::{Catalog, Job, JobStatus, RelationKind};
+use crate::catalog::{Catalog, Job, JobStatus, Relation, RelationKind};
 use crate::plan::{EdgeFrom, FragmentHead, OperatorKind};
 use crate::replacement::{AcceptedChanges, InputDifference, TableProjection};
 use eddyline_types::{Epoch, JobId, ObjectId, TableId};
@@ -46,11 +46,25 @@ impl Catalog {
         let Some((view, job)) = self.relations.get(&id).zip(self.jobs.get(&id.into())) else {
             return false;
         };
-        let is_foreign = |input: &ObjectId| {
-            self.relations.get(input).is_some_and(|of| of.has_job() && of.owner != view.owner)
-        };
         view.kind() == RelationKind::MaterializedView
-            && job.options.may_lag.unwrap_or_else(|| self.with_inputs(&[id]).iter().any(is_foreign))
+            && job.options.may_lag.unwrap_or_else(|| self.reads_other_roles(view))
+    }
+
+    fn reads_other_roles(&self, reader: &Relation) -> bool {
+        let inputs = self.with_inputs(&[reader.id]);
+        let mut inputs = inputs.iter().filter_map(|input| self.relations.get(input));
+        inputs.any(|input| input.has_job() && input.owner != reader.owner)
+    }
+
+    /// Whether a job makes other roles' writers wait, although its owner has no right to.
+    pub fn delays_other_roles(&self, id: JobId) -> bool {
+        let Some((reader, job)) = self.relations.get(&id.into()).zip(self.jobs.get(&id)) else {
+            return false;
+        };
+        !self.is_superuser(&reader.owner)
+            && job.options.may_lag != Some(false)
+            && !self.lagging.contains_key(&id)
+            && self.reads_other_roles(reader)
     }
 
     /// Whether some jobs get the same results from the net changes of their other inputs, however

@@ -45,7 +45,9 @@ def random_change(rng):
     )
 
 
-@pytest.mark.parametrize("commits", ["", ";store.spill_early=error"], ids=["whole", "parts"])
+@pytest.mark.parametrize(
+    "commits", ["", ";store.spill_early=error"], ids=["whole", "parts"]
+)
 @pytest.mark.cluster_sample
 def test_views_whose_epochs_spill_equal_their_queries(tmp_path, commits):
     server = Server(tmp_path / "server", EDDYLINE_FAILPOINTS=SPILL_EARLY + commits)
@@ -71,8 +73,12 @@ def test_views_whose_epochs_spill_equal_their_queries(tmp_path, commits):
             server.restart()
     server.expect("TABLE copy ORDER BY id", server.rows("TABLE pairs ORDER BY id"))
     assert spilled_bytes(server) > 0
-    assert server.rows("SELECT DISTINCT status FROM eddy_catalog.jobs") == [("running",)]
-    until(lambda: re.findall(r"^eddyline_spilled_bytes [1-9]", server.metrics(), re.M), [])
+    assert server.rows("SELECT DISTINCT status FROM eddy_catalog.jobs") == [
+        ("running",)
+    ]
+    until(
+        lambda: re.findall(r"^eddyline_spilled_bytes [1-9]", server.metrics(), re.M), []
+    )
 
 
 def load(server, owners):

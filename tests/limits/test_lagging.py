@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from harness import Server, state, texts, until
+from harness import Server, connect, state, texts, until
 
 pytestmark = pytest.mark.cluster_full
 
@@ -282,3 +282,48 @@ def test_an_input_is_replaced_when_its_reader_has_caught_up(secured, ann):
     stall(secured, 2)
     secured.run(create.format("id + 1"))
     assert secured.rows("TABLE own.j") == [("20",)]
+
+
+def with_reader(server):
+    """A table of root's, and a connection of a role that may only read it."""
+    server.run(
+        SLOW,
+        "CREATE TABLE t (id int PRIMARY KEY, k int, x bigint)",
+        "CREATE USER bob; GRANT SELECT ON t TO bob; CREATE SCHEMA bob AUTHORIZATION bob",
+    )
+    return connect(server.url, user="bob")
+
+
+def test_writers_do_not_wait_for_the_backfill_of_another_role(server):
+    with with_reader(server) as bob:
+        stall(server)
+        bob.execute("SET background_ddl = on")
+        bob.execute("CREATE MATERIALIZED VIEW bob.v AS SELECT id, slow(x) FROM t")
+        server.run("SET statement_timeout = '25s'")
+        for key in range(3):
+            server.run(f"INSERT INTO t VALUES ({key}, 0, 0)")
+        assert status(server) == "creating"
+        server.run("UPDATE t SET x = 0 WHERE id < 0")
+        catch_up(server)
+        assert_current(server, "bob.v", "SELECT id, x FROM t")
+
+
+@pytest.mark.parametrize(
+    "reader",
+    [
+        "MATERIALIZED VIEW bob.v AS SELECT slow(x) FROM t WHERE to_timestamp(k) < now()",
+        "SINK bob.v AS SELECT slow(x) FROM t WITH (connector = 'blackhole')",
+    ],
+    ids=["view", "sink"],
+)
+def test_a_slow_job_of_another_role_that_cannot_lag_is_quarantined(tmp_path, reader):
+    server = Server(tmp_path / "server", EDDYLINE_FAILPOINTS="actors_work_limit=error")
+    with with_reader(server) as bob:
+        bob.execute(f"CREATE {reader}")
+        server.run("SET statement_timeout = '25s'")
+        stall(server)
+        server.run("INSERT INTO t VALUES (1, 0, 0)")
+    reason = (
+        "SELECT status, reason LIKE '%writers of another role%' FROM eddy_catalog.jobs"
+    )
+    server.expect(f"{reason} WHERE name = 'v'", [("quarantined", "t")])

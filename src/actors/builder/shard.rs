@@ -202,7 +202,11 @@ impl ShardRegistry {
         ))
     }
 
-    fn shard_context(&self, site: ShardSite<'_>, stats: Arc<ShardStats>) -> ShardContext {
+    fn shard_context(
+        self: &Arc<Self>,
+        site: ShardSite<'_>,
+        stats: Arc<ShardStats>,
+    ) -> ShardContext {
         let ShardSite { plan, build, fragment, shard, count } = site;
         let job = &build.job;
         let graph = &job.graph;
@@ -212,8 +216,12 @@ impl ShardRegistry {
             tables.extend(plan.upstream.get(&table).map(|t| (table, t.clone())));
         }
         let vnodes = vnode::range_of_shard(shard.index, count);
+        let outputs = ShardOutputs::default();
         ShardContext {
-            outputs: ShardOutputs::default(),
+            slowness: (graph.backfills().next().is_some() && !self.host().is_inline())
+                .then(|| Arc::new(SlownessWatch::new(self.clone(), job.id, &outputs))),
+            work_nanos: 0,
+            outputs,
             reader: StateReader::new(
                 self.store().clone(),
                 tables,
@@ -260,8 +268,6 @@ impl ShardRegistry {
         ShardTask {
             is_state_written: false,
             is_idle: false,
-            slowness: (job.graph.backfills().next().is_some() && !self.host().is_inline())
-                .then(|| Arc::new(SlownessWatch::new(self.clone(), job.id, &ctx.outputs))),
             throttle: (identity.is_backfill && job.status == JobStatus::Creating)
                 .then(|| BackfillThrottle::new(self.backfill_budget.clone(), &job.id.to_string())),
             difference: ShardDifference::of(

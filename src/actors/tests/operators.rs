@@ -101,6 +101,8 @@ async fn shard_context() -> ShardContext {
     ShardContext {
         group: None,
         local_shards: 1,
+        slowness: None,
+        work_nanos: 0,
         memory: crate::memory::StateMemory::new(u64::MAX),
         outputs: ShardOutputs::default(),
         reader: StateReader::new(store, tables, 0..256, true, Epoch::ZERO),
