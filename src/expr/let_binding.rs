@@ -38,11 +38,7 @@ pub(crate) fn expanded_size(expr: &Expr, limit: usize) -> usize {
     let mut size = 0;
     expr.has(|part| {
         size += usize::from(!matches!(part, Expr::Literal(..) | Expr::Column(_)));
-        size += if function_of(part).is_some_and(|function| function.is_sealed) {
-            MAX_COPIED
-        } else {
-            0
-        };
+        size += if is_sealed(part) { MAX_COPIED } else { 0 };
         if let (true, Expr::ScalarFunction(call)) = (is_coalesce(part), part) {
             for copied in &call.args[..call.args.len() - 1] {
                 size += if size < limit { expanded_size(copied, limit - size) } else { 0 };
@@ -51,6 +47,17 @@ pub(crate) fn expanded_size(expr: &Expr, limit: usize) -> usize {
         size >= limit
     });
     size.min(limit)
+}
+
+/// The operators and calls of an expression, sealed ones included, or `limit` if there are more.
+pub fn operators(expr: &Expr, limit: usize) -> usize {
+    let mut count = 0;
+    expr.has(|part| {
+        let own = usize::from(!matches!(part, Expr::Literal(..) | Expr::Column(_)));
+        count += function_of(part).and_then(|function| function.sealed_operators).unwrap_or(own);
+        count >= limit
+    });
+    count.min(limit)
 }
 
 pub fn is_large(operand: &Expr) -> bool {
@@ -207,7 +214,10 @@ pub(crate) fn bind_in_coalesce(expr: Expr, hidden: HiddenCalls) -> Result<Transf
 pub(crate) fn seal(expr: Expr) -> Expr {
     let mut args = Vec::new();
     match abstracted(expr.clone(), &is_input, HiddenCalls::Pure, &mut args) {
-        Some(body) => LetFunction { is_sealed: true, ..LetFunction::new(body) }.call(args),
+        Some(body) => {
+            let sealed_operators = Some(operators(&body, MAX_OPERATORS + 1));
+            LetFunction { sealed_operators, ..LetFunction::new(body) }.call(args)
+        }
         None => expr,
     }
 }
@@ -215,6 +225,10 @@ pub(crate) fn seal(expr: Expr) -> Expr {
 fn function_of(expr: &Expr) -> Option<&LetFunction> {
     let Expr::ScalarFunction(call) = expr else { return None };
     call.func.inner().downcast_ref()
+}
+
+pub(crate) fn is_sealed(expr: &Expr) -> bool {
+    function_of(expr).is_some_and(|function| function.sealed_operators.is_some())
 }
 
 pub(crate) fn body_of(expr: &Expr) -> Option<&Expr> {
@@ -255,8 +269,8 @@ struct LetFunction {
     name: String,
     body: Expr,
     signature: Signature,
-    /// The body stands for a large expression: see [`crate::sealing`].
-    is_sealed: bool,
+    /// Set if the body stands for a large expression, to its operators: see [`crate::sealing`].
+    sealed_operators: Option<usize>,
     field: ByArguments<FieldRef>,
     compiled: ByArguments<CompiledExpr>,
 }
@@ -312,7 +326,7 @@ impl LetFunction {
             name,
             body,
             signature: Signature::one_of(arguments, volatility),
-            is_sealed: false,
+            sealed_operators: None,
             field: ByArguments(OnceLock::new()),
             compiled: ByArguments(OnceLock::new()),
         }

@@ -5,7 +5,7 @@
 //! whose name and type are computed once. The optimizer cannot see into it.
 
 use crate::guard::ROUTINE_PREFIX;
-use crate::let_binding::{HiddenCalls, is_input, may_be_hidden, seal};
+use crate::let_binding::{HiddenCalls, is_input, is_sealed, may_be_hidden, seal};
 use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::logical_expr::{BinaryExpr, Expr, Operator};
@@ -13,6 +13,10 @@ use datafusion::logical_expr::{BinaryExpr, Expr, Operator};
 /// Deeper than any expression that a view or an index can store.
 const MAX_VISIBLE_LEVELS: usize = 48;
 const BODY_LEVELS: usize = 8;
+/// What a sealed part counts for, so that fewer levels pile up on it before the next one.
+const SEALED_LEVELS: usize = 32;
+/// The binder may look this far into its operands.
+const TOP_LEVELS: usize = 4;
 
 /// The expression with its deep parts sealed. The terms of a condition stay apart.
 pub fn sealed(expr: Expr) -> Result<Expr> {
@@ -25,8 +29,22 @@ pub fn sealed(expr: Expr) -> Result<Expr> {
     }
 }
 
+/// The same for an expression that is still being bound.
+pub fn sealed_below_top(expr: Expr) -> Result<Expr> {
+    fn below(expr: Expr, levels: usize) -> Result<Expr> {
+        let levels = match (&expr, levels) {
+            (Expr::BinaryExpr(BinaryExpr { op: Operator::And, .. }), _) => levels,
+            (_, 0) => return Ok(sealed_parts(expr)?.0),
+            _ => levels - 1,
+        };
+        Ok(expr.map_children(|part| below(part, levels).map(Transformed::yes))?.data)
+    }
+    if is_deeper_than(&expr, MAX_VISIBLE_LEVELS) { below(expr, TOP_LEVELS) } else { Ok(expr) }
+}
+
 fn is_deeper_than(expr: &Expr, levels: usize) -> bool {
-    let Some(below) = levels.checked_sub(1) else { return true };
+    let own = if is_sealed(expr) { SEALED_LEVELS } else { 1 };
+    let Some(below) = levels.checked_sub(own) else { return true };
     let search = expr.apply_children(|part| {
         let is_found = is_deeper_than(part, below);
         Ok(if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })

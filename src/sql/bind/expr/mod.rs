@@ -48,6 +48,7 @@ use datafusion::logical_expr::{Case, Expr, lit, try_cast};
 use eddyline_expr::casts;
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::pg_types;
+use eddyline_expr::sealing::sealed_below_top;
 use eddyline_expr::walk::WalkTree;
 use eddyline_types::sql_types::{JSON, JSONB, is_extended};
 use eddyline_types::{Error, Result, SqlState};
@@ -68,7 +69,13 @@ pub(crate) fn check_collation(name: &str) -> Result<()> {
 impl QueryBinder<'_> {
     pub fn expr(&mut self, expr: &Sql) -> Result<TypedExpr> {
         eddyline_expr::cancellation::point();
-        self.node(expr).and_then(TypedExpr::within_limits).map_err(|e| self.locate(e, expr))
+        let mut value =
+            self.node(expr).and_then(TypedExpr::within_limits).map_err(|e| self.locate(e, expr))?;
+        // Each level copies and compares its operands.
+        if self.levels.last().is_some_and(|level| level.seals_early) {
+            value.expr = sealed_below_top(value.expr).map_err(from_datafusion)?;
+        }
+        Ok(value)
     }
 
     fn exprs<'e>(&mut self, list: impl IntoIterator<Item = &'e Sql>) -> Result<Vec<TypedExpr>> {

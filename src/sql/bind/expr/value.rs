@@ -263,10 +263,7 @@ impl TypedExpr {
     }
 
     pub fn is_larger_than(&self, nodes: usize) -> bool {
-        let mut budget = 0..nodes;
-        self.expr.has(|part| {
-            !matches!(part, Expr::Literal(..) | Expr::Column(_)) && budget.next().is_none()
-        })
+        eddyline_expr::let_binding::operators(&self.expr, nodes + 1) > nodes
     }
 
     pub(super) fn within_limits(self) -> Result<Self> {

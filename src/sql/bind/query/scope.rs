@@ -183,6 +183,8 @@ pub struct QueryLevel {
     pub references: Vec<(Column, Ident)>,
     /// A hypothetical-set aggregate has a column in its direct arguments.
     pub ranks_column: bool,
+    /// No clause looks for its keys inside expressions, so deep ones are sealed as they are bound.
+    pub seals_early: bool,
 }
 
 impl QueryLevel {
@@ -269,6 +271,7 @@ impl QueryBinder<'_> {
             subqueries: Vec::new(),
             references: Vec::new(),
             ranks_column: false,
+            seals_early: false,
         });
     }
 

@@ -91,6 +91,8 @@ impl QueryBinder<'_> {
         check_clauses(select)?;
         let input = self.tables(&select.from)?;
         self.enter(&input, "SELECT");
+        self.level().seals_early = select.distinct.is_none()
+            && matches!(&select.group_by, ast::GroupByExpr::Expressions(keys, _) if keys.is_empty());
         let FromItem { plan, scope: _, mut order } = input;
         self.name_windows(&select.named_window)?;
         let mut items = self.select_list(&select.projection)?;
