@@ -167,7 +167,9 @@ pub fn chain_operator(
         }
         OperatorKind::Window(window) => {
             let state = spec.table(window.rows.state)?;
-            Box::new(OrderedOperator::window(window, input, output, state)?)
+            let expires = spec.graph.expiries.iter().any(|expiry| expiry.table == state.id);
+            let window = OrderedOperator::window(window, input, output, state)?;
+            Box::new(if expires { window } else { window.dropping_payloads() })
         }
         OperatorKind::Materialize(node) => spec.materializer(node)?,
         OperatorKind::Sink(sink) => spec.sink(sink, input)?,

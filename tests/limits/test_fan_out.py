@@ -20,6 +20,9 @@ VIEWS = {
     "unmatched": "SELECT * FROM owners o WHERE NOT EXISTS (SELECT FROM docs WHERE owner = o.id)",
     "grouped": "SELECT name, body, count(DISTINCT id % 7), max(id) FROM pairs GROUP BY 1, 2",
     "numbered": "SELECT id, sum(id) OVER (PARTITION BY name ORDER BY id) FROM pairs",
+    "long": "SELECT id, owner, repeat(body, 200) || id AS body FROM docs",
+    "lagged": "SELECT *, lag(id) OVER (ORDER BY id) FROM long",
+    "ranked": "SELECT *, rank() OVER (PARTITION BY owner ORDER BY id) FROM long",
     "latest": "SELECT DISTINCT ON (name) name, id FROM pairs ORDER BY name, id DESC",
     "indexed": "SELECT p.id, q.id AS other FROM pairs p JOIN padded q ON q.id = p.id + 1",
 }
@@ -39,6 +42,7 @@ def random_change(rng):
             f"INSERT INTO owners SELECT n, 'n' || (n + {first}) % 4, n % 3 FROM generate_series(0, 8) n",
             f"UPDATE owners SET name = name || 'x', team = (team + 1) % 9 WHERE {some}",
             f"UPDATE docs SET owner = (owner + id) % 9 WHERE {some}",
+            f"UPDATE docs SET body = 'c' || {first} % 3 WHERE {some}",
             f"DELETE FROM docs WHERE owner = {first % 9}",
             f"DELETE FROM owners WHERE {some}",
         ]
@@ -46,10 +50,15 @@ def random_change(rng):
 
 
 @pytest.mark.parametrize(
-    "commits", ["", ";store.spill_early=error"], ids=["whole", "parts"]
+    ("commits", "steps"),
+    [
+        ("", 4),
+        pytest.param("", 60, marks=pytest.mark.full),
+        pytest.param(";store.spill_early=error", 40, marks=pytest.mark.full),
+    ],
+    ids=["short", "whole", "parts"],
 )
-@pytest.mark.cluster_sample
-def test_views_whose_epochs_spill_equal_their_queries(tmp_path, commits):
+def test_views_whose_epochs_spill_equal_their_queries(tmp_path, commits, steps):
     server = Server(tmp_path / "server", EDDYLINE_FAILPOINTS=SPILL_EARLY + commits)
     server.run(
         "CREATE TABLE docs (id int PRIMARY KEY, owner int, body text)",
@@ -61,14 +70,15 @@ def test_views_whose_epochs_spill_equal_their_queries(tmp_path, commits):
             server.run("CREATE INDEX ON padded (id)")
         server.run(f"CREATE MATERIALIZED VIEW {name} AS {query}")
     server.run("CREATE SINK k INTO copy FROM pairs")
-    rng = random.Random(len(commits))
-    for step in range(12):
+    rng = random.Random(steps)
+    server.run("INSERT INTO docs SELECT n, n % 7, 'b0' FROM generate_series(1, 60) n")
+    for step in range(steps):
         server.run(f"SET synchronous_commit = {rng.choice(['on', 'off'])}")
         server.run(random_change(rng), random_change(rng))
         for name, query in VIEWS.items():
             expected = sorted(server.rows(query), key=repr)
             assert sorted(server.rows(f"TABLE {name}"), key=repr) == expected, name
-        if step == 6:
+        if step == steps // 3:
             server.run("FLUSH")
             server.restart()
     server.expect("TABLE copy ORDER BY id", server.rows("TABLE pairs ORDER BY id"))
@@ -129,6 +139,22 @@ def test_every_window_partition_of_wide_rows_changes(limited):
         "CREATE VIEW old AS SELECT * FROM v WHERE id > 0",
     )
     assert_documents(limited, "old", "n = (id - 1) / 100 + 2")
+    assert_within_limit(limited)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("partition", ["", "PARTITION BY owner"])
+def test_one_window_partition_of_wide_rows(limited, partition):
+    load(limited, 1)
+    before = f"lag(id, 1, 0) OVER ({partition} ORDER BY id) AS before"
+    limited.run(f"CREATE MATERIALIZED VIEW v AS SELECT id, body, {before} FROM docs")
+    assert_within_limit(limited)
+    limited.restart()
+    limited.run(
+        "DELETE FROM docs WHERE id % 1000 = 0",
+        "INSERT INTO docs SELECT n, 0, repeat(md5(n::text), 940) FROM generate_series(1000, 20000, 1000) n",
+    )
+    assert_documents(limited, "v", "before = id - 1")
     assert_within_limit(limited)
 
 

@@ -8,7 +8,6 @@ use crate::{StateRequest, StateRows};
 use arrow::array::{BinaryArray, BooleanArray, RecordBatch};
 use arrow::compute::filter_record_batch;
 use eddyline_protocol::plan::TopNNode;
-use eddyline_types::chunk::slice_bytes;
 use eddyline_types::key::prefix_range;
 use eddyline_types::{Chunk, Result};
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,9 +68,9 @@ impl SortedPartitions {
 
     /// Loads stored rows of partitions that are not resident, as far as their heads go. They come in
     /// the order of their keys. Returns the size of those that it keeps.
-    pub fn load_heads(&mut self, batch: &RecordBatch) -> Result<usize> {
+    pub fn load_heads(&mut self, batch: &RecordBatch, is_short: bool) -> Result<usize> {
         let Some(length) = self.heads.rows else {
-            return self.load(batch).map(|()| slice_bytes(batch));
+            return self.load(batch, is_short);
         };
         let slots = self.slots_of(batch.columns(), batch.num_rows())?;
         let mut wanted = Vec::with_capacity(slots.len());
@@ -81,12 +80,11 @@ impl SortedPartitions {
             wanted.extend((0..run.len()).map(|at| at < room));
             full.extend((room < run.len()).then_some(run[0]));
         }
-        let kept = filter_record_batch(batch, &wanted.into())?;
-        self.load(&kept)?;
+        let bytes = self.load(&filter_record_batch(batch, &wanted.into())?, is_short)?;
         for slot in full {
             self.heads.bounds.insert(slot, self.bytes(self.list(slot)[length - 1]).into());
         }
-        Ok(slice_bytes(&kept))
+        Ok(bytes)
     }
 
     /// Requests the stored rows behind a bound that an epoch changes.
@@ -160,6 +158,6 @@ impl SortedPartitions {
         let wanted = BooleanArray::from_iter(
             keys.map(|(key, slot)| Some(self.find(slot, key).is_none() && !removed.contains(key))),
         );
-        self.load(&filter_record_batch(&rows.rows, &wanted)?)
+        self.load(&filter_record_batch(&rows.rows, &wanted)?, false).map(drop)
     }
 }

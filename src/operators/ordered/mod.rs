@@ -2,8 +2,8 @@
 //!
 //! Rows are kept sorted within partitions. An epoch's deltas are consolidated at its barrier. Each
 //! affected partition is evaluated before and after the change, and the difference is emitted.
-//! Reading order: [`rows`], [`rounds`], [`top`], [`heads`], [`window`], [`running`], [`group`],
-//! [`as_of`].
+//! Reading order: [`rows`], [`rounds`], [`top`], [`heads`], [`window`], [`payloads`], [`running`],
+//! [`group`], [`as_of`].
 //!
 //! Invariant: at every barrier the sum of all that was emitted is the function's result over the
 //! sum of all input.
@@ -11,6 +11,7 @@
 mod as_of;
 mod group;
 mod heads;
+mod payloads;
 mod rounds;
 mod rows;
 mod running;
@@ -84,6 +85,8 @@ struct UnsentRows {
     weights: Vec<i64>,
     computed: Vec<ArrayRef>,
     sent: usize,
+    /// Those of the next chunk whose payloads are not in memory.
+    stored: Option<StateRows>,
 }
 
 /// Maintains a function over sorted partitions.
@@ -143,6 +146,14 @@ impl OrderedOperator {
             PartitionFunction::Window(window::WindowCalls::new(node, input)?),
             output,
         ))
+    }
+
+    /// Lets a window whose rows never expire leave its [`payloads`] to the state table.
+    pub fn dropping_payloads(mut self) -> Self {
+        if let PartitionFunction::Window(calls) = &self.shape {
+            self.partitions.find_payloads(&calls.columns());
+        }
+        self
     }
 
     /// ASOF JOIN.
@@ -284,23 +295,28 @@ impl OrderedOperator {
     /// Queues rows with the columns that were computed for them, if the output has fields for
     /// those.
     fn emit(&mut self, rows: Vec<u32>, weights: Vec<i64>, computed: Vec<ArrayRef>) {
-        self.unsent = UnsentRows { rows, weights, computed, sent: 0 };
+        self.unsent = UnsentRows { rows, weights, computed, sent: 0, stored: None };
     }
 
-    fn next_output(&mut self) -> Result<Option<Chunk>> {
-        let UnsentRows { rows, weights, computed, sent } = &mut self.unsent;
+    fn next_output(&mut self) -> Result<Option<OperatorStep>> {
+        let UnsentRows { rows, weights, computed, sent, stored } = &mut self.unsent;
         if *sent == rows.len() {
             self.unsent = UnsentRows::default();
-            return Ok(self.output.pop_front());
+            return Ok(self.output.pop_front().map(OperatorStep::Emit));
         }
         let (start, len) = (*sent, self.partitions.batch_rows(OUTPUT_ROWS).min(rows.len() - *sent));
+        let rows = &rows[start..start + len];
+        let mut columns = match (stored.take(), self.partitions.request_payloads(rows)) {
+            (Some(stored), _) => self.partitions.gather_with(rows, &stored)?,
+            (None, Some(request)) => return Ok(Some(OperatorStep::Need(vec![request]))),
+            (None, None) => self.partitions.gather_all(rows)?,
+        };
         *sent += len;
-        let mut columns = self.partitions.gather_all(&rows[start..*sent])?;
         for (column, field) in computed.iter().zip(&self.schema.fields()[columns.len()..]) {
             columns.push(cast(&column.slice(start, len), field.data_type())?);
         }
         let batch = batch_of(self.schema.clone(), columns, len)?;
-        Chunk::new(batch, weights[start..*sent].to_vec().into()).map(Some)
+        Ok(Some(OperatorStep::Emit(Chunk::new(batch, weights[start..*sent].to_vec().into())?)))
     }
 
     /// Ends a round. Returns a request if its state must spill before the next one.
@@ -334,8 +350,8 @@ impl Operator for OrderedOperator {
 
     fn step(&mut self, cx: &mut OpContext) -> Result<OperatorStep> {
         loop {
-            if let Some(chunk) = self.next_output()? {
-                return Ok(OperatorStep::Emit(chunk));
+            if let Some(step) = self.next_output()? {
+                return Ok(step);
             }
             match self.phase {
                 OrderedPhase::Start => {
@@ -408,10 +424,15 @@ impl Operator for OrderedOperator {
                     self.partitions.extend_head(self.changes[next].slot, &rows)
                 }
                 OrderedPhase::Closing { .. } => self.take_partitions(&rows, cx),
+                OrderedPhase::Emitting { .. } => {
+                    self.unsent.stored = Some(rows);
+                    Ok(())
+                }
                 phase => {
                     self.is_partly_resident |=
                         phase == OrderedPhase::Loading && !rows.last && rows.keys.is_some();
-                    self.partitions.load_heads(&rows.rows).map(drop)
+                    let is_short = self.partitions.memory_bytes() > cx.allowance.load_bytes;
+                    self.partitions.load_heads(&rows.rows, is_short).map(drop)
                 }
             },
         }
@@ -432,6 +453,7 @@ impl Operator for OrderedOperator {
     fn evict(&mut self, bytes: usize) -> Result<()> {
         if self.memory_bytes() > bytes {
             self.partitions.keep_heads();
+            self.partitions.drop_all_payloads()?;
         }
         let held = self.memory_bytes();
         if held <= bytes {

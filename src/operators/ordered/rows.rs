@@ -2,6 +2,7 @@
 //! or not at all, unless it has [only its head](super::heads) there.
 
 use super::heads::PartitionHeads;
+use super::payloads::PayloadColumns;
 use crate::StateRequest;
 use crate::state::arena::{RowArena, split_weights};
 use crate::state::consolidation::{ConsolidatedChunk, ConsolidatedRow};
@@ -14,7 +15,7 @@ use arrow::compute;
 use arrow::datatypes::{DataType, Schema, SchemaRef};
 use eddyline_protocol::plan::OrderedRows;
 use eddyline_protocol::{TableDesc, TableWrite};
-use eddyline_types::chunk::take_rows;
+use eddyline_types::chunk::{slice_bytes, take_rows};
 use eddyline_types::key::{key_order, sorted};
 use eddyline_types::{Chunk, Error, KeyField, Result, TableKeyCodec};
 use std::ops::Range;
@@ -44,7 +45,7 @@ pub struct SortedPartitions {
     slots: KeyTable,
     /// Rows of each partition, by its slot.
     pub(super) lists: Vec<Vec<u32>>,
-    rows: RowArena,
+    pub(super) rows: RowArena,
     keys: Vec<Option<SortKey>>,
     /// Rows removed since the last checkpoint. Their keys are freed at the next one.
     pub(super) left: Vec<u32>,
@@ -52,6 +53,7 @@ pub struct SortedPartitions {
     vacant: Vec<u32>,
     known: ResidentKeys,
     pub(super) heads: PartitionHeads,
+    pub(super) payloads: PayloadColumns,
 }
 
 /// How much of a partition is recomputed around a change.
@@ -110,6 +112,7 @@ impl SortedPartitions {
             vacant: Vec::new(),
             known: ResidentKeys::default(),
             heads: PartitionHeads::default(),
+            payloads: PayloadColumns::default(),
         })
     }
 
@@ -161,7 +164,8 @@ impl SortedPartitions {
 
     /// How many rows to gather at a time, up to `most`.
     pub fn batch_rows(&self, most: usize) -> usize {
-        self.rows.batch_rows(most)
+        let fitting = eddyline_expr::memory::batch_bytes() / self.payloads.row_bytes.max(1);
+        self.rows.batch_rows(most.min(fitting).max(1))
     }
 
     /// Evicts the least recently changed partitions until about `room` remain. Requires that
@@ -565,12 +569,15 @@ impl SortedPartitions {
         }
     }
 
-    /// Loads stored rows.
-    pub fn load(&mut self, batch: &RecordBatch) -> Result<()> {
+    /// Loads stored rows, without their payloads if memory `is_short`. Returns what they take.
+    pub fn load(&mut self, batch: &RecordBatch, is_short: bool) -> Result<usize> {
         let (columns, weights) = split_weights(batch)?;
         let keys = self.table.keys(&columns, weights.len())?;
         let slots = self.slots_of(&columns, weights.len())?;
         let numbers = self.insert(&columns, &keys, &weights, true)?;
+        let payload_bytes = self.payload_bytes(&columns);
+        let is_dropped =
+            is_short && self.drop_payloads(&numbers, payload_bytes / numbers.len().max(1));
         for (slot, row) in slots.iter().zip(numbers) {
             let list = &self.lists[*slot as usize];
             // Tables are read in the order of their keys.
@@ -581,7 +588,7 @@ impl SortedPartitions {
             };
             self.lists[*slot as usize].insert(at, row);
         }
-        Ok(())
+        Ok(slice_bytes(batch) - if is_dropped { payload_bytes } else { 0 })
     }
 
     /// What changed since the last checkpoint.

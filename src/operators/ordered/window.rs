@@ -13,6 +13,7 @@ use eddyline_expr::time_frames::integers;
 use eddyline_expr::windows::CompiledWindow;
 use eddyline_protocol::plan::WindowNode;
 use eddyline_types::Result;
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 /// The calls of an operator.
@@ -158,6 +159,12 @@ impl WindowCalls {
         let session = calls.first().and_then(|(call, _)| call.session());
         let session = session.filter(|_| calls.iter().all(|(call, _)| call.session() == session));
         Ok(WindowCalls { calls, running, margin: session.map_or(margin, |_| Some(1)), session })
+    }
+
+    /// The input's columns that the calls read.
+    pub fn columns(&self) -> BTreeSet<usize> {
+        let read = self.calls.iter().flat_map(|(call, _)| call.columns()).copied();
+        read.chain(self.session.map(|(column, _)| column)).collect()
     }
 
     /// The part of a partition whose values a change can affect, with the rows that they depend on.

@@ -20,6 +20,8 @@ const CHANGED: u8 = 2;
 const LIVE: u8 = 4;
 /// The row is live, but stands for the deletion of a stored one.
 const TOMBSTONE: u8 = 8;
+/// Only its table has some of its values.
+const PARTIAL: u8 = 16;
 
 /// Columnar row storage with change tracking.
 #[derive(Debug)]
@@ -161,6 +163,28 @@ impl RowArena {
     /// Makes the next checkpoint delete the key of a new row. The row must be evicted afterwards.
     pub fn mark_tombstone(&mut self, row: u32) {
         self.flags[row as usize] |= TOMBSTONE;
+    }
+
+    /// Whether a column's values can be [left to the table](Self::drop_values).
+    pub fn can_drop(&self, column: usize) -> bool {
+        self.columns[column].is_blob()
+    }
+
+    /// Frees some values of those rows that their table has. They are empty from then on, so such a
+    /// row may only be removed.
+    pub fn drop_values(&mut self, columns: &[usize], rows: &[u32]) {
+        for row in rows {
+            if self.flags[*row as usize] == LIVE | PERSISTED {
+                self.flags[*row as usize] |= PARTIAL;
+                columns.iter().for_each(|column| self.columns[*column].clear(*row));
+            }
+        }
+        columns.iter().for_each(|column| self.columns[*column].compact());
+    }
+
+    /// Whether values of a row were dropped.
+    pub fn is_partial(&self, row: u32) -> bool {
+        self.flags[row as usize] & PARTIAL != 0
     }
 
     /// The rows that have changed since the last checkpoint, removed ones included.

@@ -140,6 +140,11 @@ impl ArenaColumn {
         }
     }
 
+    /// Whether a [cleared](Self::clear) value is an empty one.
+    pub fn is_blob(&self) -> bool {
+        matches!(self.values, ColumnStorage::Blob(_))
+    }
+
     /// Frees a slot's value.
     pub fn clear(&mut self, slot: u32) {
         if let ColumnStorage::Blob(blob) | ColumnStorage::Rows(blob, _) = &mut self.values {
