@@ -150,7 +150,7 @@ impl ShardContext {
         MemoryAllowance {
             input_bytes: plan.epoch_input_bytes(is_expanding || self.memory.is_short()),
             part_bytes: plan.epoch_part_bytes().min(MAX_PART_BYTES),
-            load_bytes: plan.state_load_bytes(),
+            load_bytes: plan.state_load_bytes(self.memory.is_short()),
         }
     }
 

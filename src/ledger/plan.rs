@@ -117,8 +117,8 @@ impl MemoryPlan {
     }
 
     /// The state that the shards of one operator read between two checkpoints, and keep.
-    pub fn state_load_bytes(self) -> usize {
-        self.limit / 16
+    pub fn state_load_bytes(self, is_near_limit: bool) -> usize {
+        self.limit / if is_near_limit { 16 } else { 8 }
     }
 
     /// What all backfills read between two checkpoints. Operators hold several copies of a row.

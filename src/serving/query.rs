@@ -274,10 +274,7 @@ pub async fn run(
         Some((next, (receiver, task)))
     });
     let schema = run.query.output.clone();
-    Ok(QueryRows {
-        schema: schema.clone(),
-        rows: guarded(rows.boxed(), schema, run.cancel.clone()),
-    })
+    Ok(QueryRows { rows: guarded(rows.boxed(), schema.clone(), run.cancel.clone()), schema })
 }
 
 /// The logical plan to execute. Joins keep their order without `statistics`.

@@ -249,11 +249,7 @@ impl<'a> BindEnvironment<'a> {
                 (!matches!(feed.to, FeedDestination::Cursor(_))).then(|| feed.output.clone()),
             ),
             BoundStatement::Dml(dml) => {
-                let parameters = match &dml.parameter_rows[..] {
-                    [] => dml.parameters.clone(),
-                    cells => cells.iter().map(|(given, _)| given.clone()).collect(),
-                };
-                (parameters, dml.returning.as_ref().map(|r| r.output.clone()))
+                (dml.parameter_types(), dml.returning.as_ref().map(|r| r.output.clone()))
             }
             BoundStatement::Explain { json: true, .. }
             | BoundStatement::ExplainExecute { json: true, .. } => (Vec::new(), Some(json_plan())),

@@ -87,7 +87,10 @@ def test_views_whose_epochs_spill_equal_their_queries(tmp_path, commits, steps):
         ("running",)
     ]
     until(
-        lambda: re.findall(r"^eddyline_spilled_bytes [1-9]", server.metrics(), re.M), []
+        lambda: re.findall(
+            r"^eddyline_spilled_bytes [1-9]", server.metrics(), re.MULTILINE
+        ),
+        [],
     )
 
 

@@ -150,20 +150,15 @@ impl HashJoin {
             JoinSideState::new(&node.left, tables(node.left.state)?, left_padded, 0)?,
             JoinSideState::new(&node.right, tables(node.right.state)?, right_padded, 1)?,
         ];
-        let bands = node
-            .residual
-            .as_ref()
-            .map(|e| BandIndex::of_condition(e, [&node.left.schema, &node.right.schema]))
-            .transpose()?;
+        let (schemas, condition) =
+            ([&node.left.schema, &node.right.schema], node.residual.as_ref());
+        let bands = condition.map(|e| BandIndex::of_condition(e, schemas)).transpose()?;
         sides
             .iter_mut()
             .zip(bands.into_iter().flatten().flatten())
             .for_each(|(side, band)| side.band = Some(band));
-        let residual = node
-            .residual
-            .as_ref()
-            .map(|e| ResidualPredicate::new(e, &node.left.schema, &node.right.schema))
-            .transpose()?;
+        let residual =
+            condition.map(|e| ResidualPredicate::new(e, schemas[0], schemas[1])).transpose()?;
         Ok(HashJoin {
             keys: KeyTable::new(&types(&node.left), 2)?,
             sides,

@@ -265,7 +265,7 @@ impl OrderedOperator {
                 let changes = &self.changes[next..self.changes.len().min(next + OUTPUT_ROWS)];
                 next += changes.len();
                 let deltas = matcher.apply(partitions, changes)?;
-                self.emit(deltas.rows, deltas.weights, deltas.values.into());
+                self.emit(deltas.rows, deltas.weights, deltas.values);
             }
             PartitionFunction::Groups(groups) => {
                 let mut deltas = group::GroupDeltas::default();

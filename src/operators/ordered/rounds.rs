@@ -71,7 +71,8 @@ impl OrderedOperator {
         let of_last = prefixes.iter().take_while(|prefix| *prefix == last.as_deref()).count();
         let is_full = last.is_some() && self.round.loaded_bytes > cx.allowance.load_bytes;
         let count = if is_full { of_last } else { prefixes.len() };
-        let bytes = self.partitions.load_heads(&page.rows.slice(0, count), is_full)?;
+        let is_short = self.round.loaded_bytes >= cx.allowance.load_bytes / 2;
+        let bytes = self.partitions.load_heads(&page.rows.slice(0, count), is_short)?;
         self.round.loaded_bytes += bytes;
         if count > of_last {
             self.round.last = Some((prefixes.value(count - 1).to_vec(), 0));

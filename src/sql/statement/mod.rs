@@ -544,6 +544,16 @@ pub struct DmlStatement {
     pub returns_last_number: bool,
 }
 
+impl DmlStatement {
+    /// The types in which the client sends the parameters.
+    pub fn parameter_types(&self) -> Vec<DataType> {
+        match &self.parameter_rows[..] {
+            [] => self.parameters.clone(),
+            cells => cells.iter().map(|(given, _)| given.clone()).collect(),
+        }
+    }
+}
+
 /// Rows from one key or from no table: expressions over the columns that were read, and then the
 /// parameters.
 #[derive(Clone, Debug)]
