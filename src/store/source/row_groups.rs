@@ -63,10 +63,11 @@ pub(crate) struct RowGroup<'a> {
 fn starts(section: &SstSection) -> Vec<usize> {
     let mut starts = vec![0];
     let mut rows = 0;
+    let max_blocks = MAX_BLOCKS.div_ceil(write::block_scale(section.schema.fields().len()));
     for (pair, next) in section.index.blocks.windows(2).zip(1..) {
         rows += pair[0].rows as usize;
         if rows + pair[1].rows as usize > MAX_ROWS
-            || next - starts[starts.len() - 1] == MAX_BLOCKS
+            || next - starts[starts.len() - 1] == max_blocks
             || pair[0].rows < FEW_ROWS
         {
             starts.push(next);

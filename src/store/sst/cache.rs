@@ -20,6 +20,9 @@ enum BlockCacheEntry {
     Column(ArrayRef),
 }
 
+/// What an array takes besides its values. An entry of the cache takes about as much.
+const ARRAY_BYTES: usize = 224;
+
 /// Decoded blocks and sections. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct BlockCache {
@@ -44,9 +47,11 @@ impl BlockCache {
             // A tiny cache is not worth sharding.
             .with_shards(if bytes < 1 << 20 { 1 } else { 8 })
             .with_weighter(|_: &CacheKey, value: &BlockCacheEntry| match value {
-                BlockCacheEntry::Block(block) => block.memory_bytes(),
+                BlockCacheEntry::Block(block) => {
+                    block.memory_bytes() + block.rows.num_columns() * ARRAY_BYTES
+                }
                 BlockCacheEntry::Section(section) => section.memory_bytes(),
-                BlockCacheEntry::Column(values) => values.get_array_memory_size(),
+                BlockCacheEntry::Column(values) => values.get_array_memory_size() + 2 * ARRAY_BYTES,
             })
             .build();
         let lookups = |kind: &'static str, outcome: &'static str| counter!("eddyline_store_cache_lookups_total", "kind" => kind, "outcome" => outcome);

@@ -49,6 +49,12 @@ struct SectionBuilder {
     block_rows: usize,
 }
 
+/// How many times larger the blocks of a table of many columns are. Otherwise the fixed cost of a
+/// column would exceed that of its few values.
+pub(crate) fn block_scale(columns: usize) -> usize {
+    columns.div_ceil(128).max(1)
+}
+
 impl SstBuilder {
     pub(crate) fn new(sizes: SstOptions) -> Result<Self> {
         Self::with_room(sizes, 0)
@@ -110,7 +116,8 @@ impl SstBuilder {
         }
         let section = self.current.as_mut().expect("a table was started");
         let width = (block.memory_bytes() / block.len()).max(1);
-        section.block_rows = (self.sizes.block_bytes / width).clamp(1, MAX_BLOCK_ROWS);
+        let block_bytes = self.sizes.block_bytes * block_scale(block.rows.num_columns());
+        section.block_rows = (block_bytes / width).clamp(1, MAX_BLOCK_ROWS);
         section.rows += block.len() as u64;
         section.pending_rows += block.len();
         section.pending.push(block);
