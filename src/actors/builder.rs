@@ -18,6 +18,7 @@ use crate::shard_registry::{
 use eddyline_env::{clock, failpoint};
 use eddyline_protocol::control::{BuildJob, BuildRequest, ShardPlacement};
 use eddyline_protocol::plan::OperatorKind;
+use eddyline_protocol::replacement::InputDifference;
 use eddyline_protocol::{Edge, EdgeFrom, Fragment, FragmentGraph, FragmentHead, TableDesc};
 use eddyline_types::{
     DomainId, EdgeId, Epoch, Error, FragmentId, JobId, NodeId, Result, ShardId, TableId,
@@ -191,6 +192,7 @@ impl ShardRegistry {
                     last_barrier: Epoch::ZERO,
                     awake_at: Epoch::ZERO,
                     backfilling_at: Epoch::ZERO,
+                    is_apart: differences.iter().any(InputDifference::is_from_other_domain),
                     is_built: false,
                     dml: None,
                 },
@@ -357,7 +359,7 @@ fn channels(
 ) -> Result<(BarrierAligner, ChannelNumbers)> {
     let (graph, mut numbers, mut port_of) = (&build.job.graph, BTreeMap::new(), Vec::new());
     let own = build.differences.iter().find(|difference| difference.fragment == fragment.id);
-    if own.and_then(|difference| difference.missed).is_some_and(|missed| !missed.is_attached) {
+    if own.is_some_and(InputDifference::is_from_other_domain) {
         return Ok((BarrierAligner::new(port_of), numbers));
     }
     for (id, port) in ports(&fragment.head) {

@@ -129,6 +129,8 @@ pub struct JobEntry {
     pub awake_at: Epoch,
     /// The last barrier that has found one of its shards still reading a snapshot.
     pub backfilling_at: Epoch,
+    /// It lags, and runs in another domain than its inputs.
+    pub is_apart: bool,
     /// Whether `build` has returned.
     pub is_built: bool,
     /// The queue of a table's statements.
@@ -203,7 +205,7 @@ impl RegistryEntries {
     /// Has the skipped jobs that feed a barrier's jobs relay it, so that all inputs align.
     fn relay(&self, jobs: &[JobId], injected: &Arc<InjectedBarrier>) {
         let mut readers: BTreeMap<FragmentId, BTreeSet<JobId>> = BTreeMap::new();
-        for entry in jobs.iter().filter_map(|job| self.jobs.get(job)) {
+        for entry in jobs.iter().filter_map(|job| self.jobs.get(job)).filter(|job| !job.is_apart) {
             for (id, _) in self
                 .senders_of(&entry.job)
                 .filter(|(_, sender)| jobs.binary_search(&sender.job).is_err())
