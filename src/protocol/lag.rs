@@ -40,6 +40,13 @@ pub struct MissedCommits {
     pub is_attached: bool,
 }
 
+impl InputDifference {
+    /// Whether it is all that a lagging job gets from that input.
+    pub fn is_from_other_domain(&self) -> bool {
+        self.missed.is_some_and(|missed| !missed.is_attached)
+    }
+}
+
 impl Catalog {
     /// Whether a relation is a materialized view whose inputs' writers need not wait for it.
     pub fn may_lag(&self, id: ObjectId) -> bool {
@@ -50,10 +57,33 @@ impl Catalog {
             && job.options.may_lag.unwrap_or_else(|| self.reads_other_roles(view))
     }
 
+    /// Whether it, or a relation that its owner has connected to it, reads another role's job.
     fn reads_other_roles(&self, reader: &Relation) -> bool {
-        let inputs = self.with_inputs(&[reader.id]);
+        let inputs = match self.is_superuser(&reader.owner) {
+            true => self.with_inputs(&[reader.id]),
+            false => self.connected_by_owner(reader),
+        };
         let mut inputs = inputs.iter().filter_map(|input| self.relations.get(input));
         inputs.any(|input| input.has_job() && input.owner != reader.owner)
+    }
+
+    /// The relations that its owner's jobs connect to one. They all wait for each other.
+    fn connected_by_owner(&self, start: &Relation) -> BTreeSet<ObjectId> {
+        let own = self.relations.values().filter(|of| of.owner == start.owner && of.has_job());
+        let read = self.with_inputs(&Vec::from_iter(own.map(|of| of.id)));
+        let mut neighbours: BTreeMap<ObjectId, Vec<ObjectId>> = BTreeMap::new();
+        for relation in read.iter().filter_map(|id| self.relations.get(id)) {
+            for input in &relation.depends_on {
+                neighbours.entry(relation.id).or_default().push(*input);
+                neighbours.entry(*input).or_default().push(relation.id);
+            }
+        }
+        let (mut found, mut open) = (BTreeSet::new(), vec![start.id]);
+        while let Some(id) = open.pop() {
+            found.insert(id);
+            open.extend(neighbours.remove(&id).unwrap_or_default());
+        }
+        found
     }
 
     /// Whether a job makes other roles' writers wait, although its owner has no right to.

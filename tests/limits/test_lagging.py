@@ -1,5 +1,6 @@
 """A slow view falls behind, stays consistent, says so, and catches up."""
 
+import itertools
 import random
 import re
 import time
@@ -327,3 +328,57 @@ def test_a_slow_job_of_another_role_that_cannot_lag_is_quarantined(tmp_path, rea
         "SELECT status, reason LIKE '%writers of another role%' FROM eddy_catalog.jobs"
     )
     server.expect(f"{reason} WHERE name = 'v'", [("quarantined", "t")])
+
+
+@pytest.mark.parametrize(
+    ("link", "written"),
+    [
+        ("SINK bob.s INTO bob.o FROM t", "t"),
+        ("MATERIALIZED VIEW bob.j AS SELECT id FROM t JOIN bob.o USING (id)", "bob.o"),
+    ],
+    ids=["sink", "join"],
+)
+def test_a_view_of_a_table_that_its_owner_links_to_another_role_falls_behind(
+    server, link, written
+):
+    with with_reader(server) as bob:
+        bob.execute("CREATE TABLE bob.o (id int PRIMARY KEY, k int, x bigint)")
+        bob.execute("CREATE MATERIALIZED VIEW bob.v AS SELECT id, slow(x) FROM bob.o")
+        bob.execute(f"CREATE {link}")
+    server.run(
+        "SET statement_timeout = '25s'",
+        f"INSERT INTO {written} SELECT n, 0, -1e10 FROM generate_series(-200, -1) n",
+        "INSERT INTO t VALUES (1, 0, 0)",
+    )
+    server.expect(STATUS.format("v"), [("lagging",)])
+    server.run("DROP MATERIALIZED VIEW bob.v")
+
+
+@pytest.mark.full
+def test_many_views_step_while_others_rejoin(server):
+    """The barriers of a step must not reach the inputs, which may be starting or busy."""
+    server.run(
+        SLOW,
+        "CREATE TABLE t (id int PRIMARY KEY, k int, x bigint)",
+        "SET statement_timeout = '40s'",
+    )
+    views = [f"v{n}" for n in range(12)]
+    for view in views:
+        server.run(
+            f"CREATE MATERIALIZED VIEW {view} WITH (may_lag = true)"
+            " AS SELECT id, k, slow(x) x FROM t"
+        )
+    keys = itertools.count()
+    for _ in range(3):
+        stall(server, 2)
+        server.run("DELETE FROM t WHERE id < 0")
+
+        def behind():
+            server.run(f"INSERT INTO t VALUES ({next(keys)}, 0, 0)")
+            return server.rows(
+                "SELECT 1 FROM eddy_catalog.jobs WHERE status <> 'running'"
+            )
+
+        until(behind, [], 120)
+    for view in views:
+        assert_current(server, view)
