@@ -115,6 +115,11 @@ impl CancelToken {
         self.0.interrupt.clone()
     }
 
+    /// Runs `work`, whose evaluations fail when the statement is cancelled.
+    pub fn enter<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.0.interrupt.enter(work)
+    }
+
     /// The reason, if it was set.
     pub fn reason(&self) -> Option<CancelReason> {
         *self.0.reason.borrow()
@@ -171,7 +176,7 @@ impl CancelToken {
             let mut cancelled = std::pin::pin!(self.cancelled());
             std::future::poll_fn(|context| {
                 self.check()?;
-                match self.0.interrupt.enter(|| work.as_mut().poll(context)) {
+                match self.enter(|| work.as_mut().poll(context)) {
                     Poll::Pending => {
                         cancelled.as_mut().poll(context).map(|reason| Err(reason.error()))
                     }

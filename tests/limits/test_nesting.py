@@ -182,13 +182,33 @@ SLOW_CALL = "translate(repeat(n::text, 20000), repeat('abc', 20), 'x')"
         f"SELECT length(md5({SLOW_CALL})) FROM generate_series(1, 1000000) n",
         f"SELECT n % 2, max(md5({SLOW_CALL})) FROM generate_series(1, 1000000) n GROUP BY 1",
         "SELECT a @> a FROM (SELECT array_agg(n) a FROM generate_series(1, 300000) n) s",
+        "SELECT a @> a FROM (SELECT jsonb_agg(n) a FROM generate_series(1, 100000) n) s",
+        "SELECT translate(repeat('a', 1000000 * i), repeat('b', 100000), '') FROM t",
     ],
-    ids=["projection", "aggregate", "one value"],
+    ids=["projection", "aggregate", "array", "jsonb", "text"],
 )
 def test_a_timeout_ends_an_evaluation(shared_server, client, statement):
     client.execute("SET statement_timeout = '2s'")
     assert state(client, statement) == "57014"
     until(lambda: computing_threads(shared_server), 0, 20)
+
+
+def test_a_timeout_ends_the_returning_clause_of_a_large_write(server):
+    server.run(
+        "CREATE TABLE r (id int PRIMARY KEY, s text)",
+        "INSERT INTO r SELECT n, repeat('a', 20000) FROM generate_series(1, 1500) n",
+    )
+    slow = "translate(repeat(s, 100), repeat('b', 1000000), '') = ''"
+    with connect(server.url) as connection:
+        connection.execute("SET statement_timeout = '2s'")
+        assert state(connection, f"UPDATE r SET s = s RETURNING {slow}") == "57014"
+    server.run("INSERT INTO r VALUES (0, '')")
+
+
+def test_returning_takes_a_long_chain_of_operators(client):
+    total = "+".join(["i"] * 200)
+    update = f"UPDATE t SET i = i RETURNING CASE WHEN i > 0 THEN {total} END"
+    assert texts(client, update) == [("200",)]
 
 
 def computing_threads(server):

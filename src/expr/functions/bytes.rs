@@ -137,13 +137,9 @@ fn overlay(bytes: &[u8], new: &[u8], from: i32, count: i32) -> Result<Vec<u8>> {
 }
 
 fn trimmed<'a>(bytes: &'a [u8], set: &[u8], start: bool, end: bool) -> &'a [u8] {
-    let from =
-        if start { bytes.iter().position(|b| !set.contains(b)).unwrap_or(bytes.len()) } else { 0 };
-    let to = if end {
-        bytes.iter().rposition(|b| !set.contains(b)).map_or(0, |at| at + 1)
-    } else {
-        bytes.len()
-    };
+    let stays = |byte: &u8| crate::interrupt::check().is_err() || !set.contains(byte);
+    let from = if start { bytes.iter().position(stays).unwrap_or(bytes.len()) } else { 0 };
+    let to = if end { bytes.iter().rposition(stays).map_or(0, |at| at + 1) } else { bytes.len() };
     &bytes[from..to.max(from)]
 }
 

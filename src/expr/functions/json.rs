@@ -16,6 +16,10 @@ use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Error, Result, SqlState};
 use std::sync::Arc;
 
+fn may_go_on() -> bool {
+    crate::interrupt::check().is_ok()
+}
+
 /// A column whose values become JSON.
 pub struct JsonColumn<'a> {
     array: &'a dyn Array,
@@ -282,8 +286,8 @@ fn operators() -> Vec<Overload> {
         "->>"(json: Jsonb, at: Int4) -> Text { element(json, at).and_then(to_text) }
         "#>"(json: Jsonb, path: TextList) -> Jsonb { at_path(json, &path) }
         "#>>"(json: Jsonb, path: TextList) -> Text { at_path(json, &path).and_then(to_text) }
-        "@>"(json: Jsonb, part: Jsonb) -> Bool { json.contains(part) }
-        "<@"(part: Jsonb, json: Jsonb) -> Bool { json.contains(part) }
+        "@>"(json: Jsonb, part: Jsonb) -> Bool { json.contains(part, may_go_on) }
+        "<@"(part: Jsonb, json: Jsonb) -> Bool { json.contains(part, may_go_on) }
         "?"(json: Jsonb, key: Text) -> Bool { has(json, key) }
         "?|"(json: Jsonb, keys: TextList) -> Bool { strings(&keys).flatten().any(|key| has(json, key)) }
         "?&"(json: Jsonb, keys: TextList) -> Bool { strings(&keys).flatten().all(|key| has(json, key)) }

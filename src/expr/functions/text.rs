@@ -2,7 +2,7 @@
 
 use super::Overload;
 use super::kernel::{Bool, Int4, Int8, Text, TextList, functions};
-use crate::memory;
+use crate::{interrupt, memory};
 use arrow::array::{Array, ArrayRef, AsArray};
 pub use eddyline_types::identifier::quote_ident;
 use eddyline_types::{Error, Result, SqlState};
@@ -174,6 +174,7 @@ fn initcap(text: &str) -> String {
 
 fn translate(text: &str, from: &str, to: &str) -> String {
     text.chars()
+        .take_while(|_| interrupt::check().is_ok())
         .filter_map(|c| match from.chars().position(|f| f == c) {
             Some(at) => to.chars().nth(at),
             None => Some(c),
@@ -217,7 +218,7 @@ fn string_to_array(text: &str, at: Option<&str>, null: Option<&str>) -> Vec<Opti
 }
 
 fn is_in(characters: &str) -> impl Fn(char) -> bool + '_ {
-    move |c| characters.contains(c)
+    move |c| interrupt::check().is_ok() && characters.contains(c)
 }
 
 fn escaped(text: &str) -> Result<String> {

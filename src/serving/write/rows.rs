@@ -292,19 +292,21 @@ pub fn from_rows(
     let affected = rows.num_rows() as u64;
     let width = relation.columns.len();
     let stored: Vec<usize> = (0..width).collect();
-    let (changes, visible) = match kind {
-        DmlKind::Insert => insert(relation, rows, cancel)?,
-        DmlKind::Delete => {
-            let rows = renamed(relation, &stored, &rows, 0)?;
-            (DmlChanges::new(Vec::new(), weighted(&rows, -1)?), rows)
-        }
-        DmlKind::Update => update(relation, &rows)?,
-    };
-    let returning = match returning {
-        Some((exprs, output)) => Some(evaluate(exprs, output, &visible)?),
-        None => None,
-    };
-    Ok(DmlRows { changes, affected, returning })
+    cancel.enter(|| {
+        let (changes, visible) = match kind {
+            DmlKind::Insert => insert(relation, rows, cancel)?,
+            DmlKind::Delete => {
+                let rows = renamed(relation, &stored, &rows, 0)?;
+                (DmlChanges::new(Vec::new(), weighted(&rows, -1)?), rows)
+            }
+            DmlKind::Update => update(relation, &rows)?,
+        };
+        let returning = match returning {
+            Some((exprs, output)) => Some(evaluate(exprs, output, &visible)?),
+            None => None,
+        };
+        Ok(DmlRows { changes, affected, returning })
+    })
 }
 
 /// The changes of an INSERT, and its rows with all columns of the relation for RETURNING (a row id

@@ -327,15 +327,17 @@ pub(crate) async fn new_rows(
         let sent = sent.clone();
         let cancel = cancel.clone();
         let time = StatementTime::current();
-        let evaluate = time.scope(async move { copy.evaluate(&sent, &|| cancel.check()) });
+        let evaluate =
+            time.scope(async move { cancel.enter(|| copy.evaluate(&sent, &|| cancel.check())) });
         spawn::query(evaluate)
             .await
             .map_err(|e| Error::internal(format!("a default failed: {e}")))??
     } else {
-        copy.evaluate(&sent, &|| cancel.check())?
+        cancel.enter(|| copy.evaluate(&sent, &|| cancel.check()))?
     };
-    let full =
-        eddyline_serving::write::rows::with_late_columns(columns, &copy.late, sent.num_rows())?;
+    let full = cancel.enter(|| {
+        eddyline_serving::write::rows::with_late_columns(columns, &copy.late, sent.num_rows())
+    })?;
     eddyline_serving::write::rows::fitted(&relation, full).map(|rows| (relation, rows))
 }
 

@@ -159,22 +159,22 @@ impl<'a> Json<'a> {
         })
     }
 
-    /// Containment, as in `@>`.
-    pub fn contains(self, other: Json<'_>) -> bool {
-        self.holds(other)
+    /// Containment, as in `@>`. It takes quadratic time, and gives up unless it `may_go_on`.
+    pub fn contains(self, other: Json<'_>, may_go_on: fn() -> bool) -> bool {
+        self.holds(other, may_go_on)
             || (self.kind() == JsonKind::Array
                 && !matches!(other.kind(), JsonKind::Array | JsonKind::Object)
-                && self.elements().any(|e| e.holds(other)))
+                && self.elements().any(|e| e.holds(other, may_go_on)))
     }
 
-    fn holds(self, other: Json<'_>) -> bool {
+    fn holds(self, other: Json<'_>, may_go_on: fn() -> bool) -> bool {
         match (self.kind(), other.kind()) {
-            (JsonKind::Object, JsonKind::Object) => {
-                other.fields().all(|(key, value)| self.get(key).is_some_and(|own| own.holds(value)))
-            }
-            (JsonKind::Array, JsonKind::Array) => {
-                other.elements().all(|wanted| self.elements().any(|own| own.holds(wanted)))
-            }
+            (JsonKind::Object, JsonKind::Object) => other
+                .fields()
+                .all(|(key, value)| self.get(key).is_some_and(|own| own.holds(value, may_go_on))),
+            (JsonKind::Array, JsonKind::Array) => other.elements().all(|wanted| {
+                may_go_on() && self.elements().any(|own| own.holds(wanted, may_go_on))
+            }),
             (JsonKind::Number, JsonKind::Number) => {
                 order::numbers(self.text(), other.text()).is_eq()
             }
@@ -258,7 +258,7 @@ mod tests {
             ("null", "null", true),
         ] {
             assert_eq!(
-                Json(&bytes(outer)).contains(Json(&bytes(inner))),
+                Json(&bytes(outer)).contains(Json(&bytes(inner)), || true),
                 expected,
                 "{outer} @> {inner}"
             );

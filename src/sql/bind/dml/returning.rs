@@ -15,7 +15,7 @@ use eddyline_expr::bound::StepSource;
 use eddyline_expr::registry;
 use eddyline_expr::walk::WalkTree;
 use eddyline_protocol::Relation;
-use eddyline_types::Result;
+use eddyline_types::{Result, SqlState};
 use sqlparser::ast::SelectItem;
 use std::sync::Arc;
 
@@ -84,12 +84,15 @@ impl QueryBinder<'_> {
         if is_alone
             && items.iter().all(|(_, value)| is_of_row(&value.expr) && !value.has_padded_parts())
         {
-            let items = items
-                .into_iter()
-                .map(|(name, value)| Ok((name, self.typed(value)?)))
-                .collect::<Result<Vec<_>>>()?;
-            change.returning = Some(encoded(&items, changed.plan.schema(), &relation)?);
-            return Ok(None);
+            let typed = items.iter().cloned().map(|(name, value)| Ok((name, self.typed(value)?)));
+            match encoded(&typed.collect::<Result<Vec<_>>>()?, changed.plan.schema(), &relation) {
+                // The query engine takes deeper expressions than can be encoded.
+                Err(error) if error.sqlstate() == SqlState::STATEMENT_TOO_COMPLEX => {}
+                clause => {
+                    change.returning = Some(clause?);
+                    return Ok(None);
+                }
+            }
         }
         self.changed_rows(change, changed.plan)
             .and_then(|plan| self.project(plan, items, RowOrder::default()))
