@@ -140,7 +140,7 @@ impl<C: WireSession> WireConnection<'_, C> {
             )
             .with_hint("Use DEALLOCATE to release unused statements.")));
         }
-        let hints: Vec<_> = types.iter().map(|oid| sql_types::from_oid(*oid)).collect();
+        let hints: Vec<_> = types.iter().map(|oid| sql_types::parameter_type(*oid)).collect();
         let cached = if name.is_empty() {
             self.client.cached_statement(sql, &hints)
         } else {

@@ -6,13 +6,14 @@ use crate::ddl::{
 };
 use crate::{analyze, show};
 use arrow::datatypes::DataType;
-use eddyline_protocol::RelationKind;
+use eddyline_protocol::{ColumnType, RelationKind};
 use eddyline_sql::bind::dml::{self, bulk_insert, copy};
 use eddyline_sql::bind::utility::{feed, session, verify};
 use eddyline_sql::bind::{Binder, DependencyNames, privileges, query};
 use eddyline_sql::parse::{CreateTree, StatementTree, on_big_stack};
 use eddyline_sql::statement::{BindContext, BoundStatement, ParsedStatement};
-use eddyline_types::Result;
+use eddyline_types::sql_types::PADDED_TEXT;
+use eddyline_types::{Result, SqlType};
 use sqlparser::ast::{ObjectType, Statement};
 
 /// Binds a statement. `types` are types of `$1`, `$2`, ... as far as the client gave them.
@@ -77,7 +78,7 @@ fn bind_tree(binder: &Binder<'_>) -> Result<BoundStatement> {
         StatementTree::Prepare { name, types, statement } => {
             let types = types
                 .iter()
-                .map(|of| Ok(binder.declared_type("", of)?.ty.data_type))
+                .map(|of| Ok(parameter_type(binder.declared_type("", of)?.ty)))
                 .collect::<Result<_>>()?;
             Ok(BoundStatement::Prepare { name: name.clone(), types, statement: statement.clone() })
         }
@@ -141,4 +142,9 @@ fn bind_sql(binder: &Binder<'_>, statement: &Statement) -> Result<BoundStatement
         Statement::Truncate(statement) => truncate::bind(binder, statement),
         other => session::bind_session(binder, other),
     }
+}
+
+fn parameter_type(declared: ColumnType) -> DataType {
+    let is_padded = matches!(declared.sql_type(), SqlType::Char(_));
+    if is_padded && declared.data_type == DataType::Utf8 { PADDED_TEXT } else { declared.data_type }
 }

@@ -255,3 +255,32 @@ def test_28000_parameters_fit(tmp_path, clause):
     )
     same = "SELECT count(*) FROM t WHERE b = a::text AND 2 * c = a AND d = (a % 2 = 0)"
     assert server.rows(same) == [("7000",)]
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "SELECT $1 = 'a', length($1), $1 || '|', $1",
+        "SELECT id FROM c WHERE padded = $1",
+        "SELECT id FROM c WHERE plain = $1",
+        "INSERT INTO c VALUES (3, $1, $1) RETURNING padded, plain",
+    ],
+)
+def test_the_blanks_of_a_char_parameter_are_padding(server, postgres, statement):
+    def answers(connection):
+        for setup in (
+            "DROP TABLE IF EXISTS c",
+            "CREATE TABLE c (id int, padded char(4), plain text PRIMARY KEY)",
+            "INSERT INTO c VALUES (1, 'a', 'b'), (2, 'b', 'a ')",
+            f"PREPARE p (char(3)) AS {statement}",
+        ):
+            connection.execute(setup)
+        executed = texts(connection, "EXECUTE p('a ')")
+        connection.execute("DEALLOCATE p; DELETE FROM c WHERE id = 3")
+        sent = connection.pgconn.exec_params(statement.encode(), [b"a "], [1042])
+        assert not sent.error_message
+        rows, columns = range(sent.ntuples), range(sent.nfields)
+        return executed, [[sent.get_value(r, c) for c in columns] for r in rows]
+
+    with connect(server.url) as ours, connect(postgres.url) as theirs:
+        assert answers(ours) == answers(theirs)

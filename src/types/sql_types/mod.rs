@@ -299,6 +299,14 @@ pub fn oid(data_type: &DataType) -> u32 {
     SqlType::of(data_type).oid()
 }
 
+/// Among the declared types of parameters: `bpchar`. Its values are sent as `Utf8`.
+pub const PADDED_TEXT: DataType = DataType::LargeUtf8;
+
+/// The type that the binder is given for a parameter's type OID.
+pub fn parameter_type(oid: u32) -> Option<DataType> {
+    if oid == PG_BPCHAR.oid { Some(PADDED_TEXT) } else { from_oid(oid) }
+}
+
 /// The Arrow type for a parameter's type OID; `None` if it is unspecified or unknown.
 pub fn from_oid(oid: u32) -> Option<DataType> {
     if let Some(array) = PG_TYPES.iter().find(|t| t.array_oid == oid && oid != 0) {

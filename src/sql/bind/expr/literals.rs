@@ -9,6 +9,7 @@ use datafusion::scalar::ScalarValue;
 use eddyline_expr::functions::types::ArgType;
 use eddyline_expr::operators::types::literal_type;
 use eddyline_types::numeric::{NumberType, Numeric};
+use eddyline_types::sql_types::PADDED_TEXT;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, DateTimeField, Value};
 use std::sync::Arc;
@@ -89,7 +90,9 @@ impl QueryBinder<'_> {
                 }
                 let known = &mut self.inference.parameters;
                 known.resize(known.len().max(index + 1), None);
-                parameter(&format!("${}", index + 1), known[index].clone())
+                let value = parameter(&format!("${}", index + 1), known[index].clone());
+                let is_padded = self.binder.types.get(index) == Some(&Some(PADDED_TEXT));
+                if is_padded { value.without_own_padding() } else { value }
             }
             other => TypedExpr::untyped(Some(
                 &bits(other).ok_or_else(|| unsupported(format!("the literal {other}")))?,
