@@ -300,7 +300,9 @@ impl ShardOutputs {
     pub fn relay(&self, injected: &Arc<InjectedBarrier>, jobs: &[JobId]) {
         for job in jobs {
             let from = &self.edges[self.edges.partition_point(|edge| edge.job < *job)..];
-            self.post_barrier(&from[..from.partition_point(|edge| edge.job == *job)], injected);
+            let edges = &from[..from.partition_point(|edge| edge.job == *job)];
+            debug_assert!(!edges.is_empty(), "job {job} is not attached to this shard");
+            self.post_barrier(edges, injected);
         }
     }
 
