@@ -143,7 +143,6 @@ async fn a_view_spills_the_copies_of_a_wide_row() {
         "SELECT id, repeat('x', n) AS s FROM t",
         "SELECT id, s FROM t JOIN b USING (n)",
         "SELECT id, s FROM t CROSS JOIN b",
-        "SELECT id, s FROM t ASOF JOIN b ON t.n >= b.n",
     ] {
         let total = "SELECT sum(octet_length(s)) FROM v";
         limited
@@ -151,9 +150,13 @@ async fn a_view_spills_the_copies_of_a_wide_row() {
             .await;
         run(&limited.client, "DROP MATERIALIZED VIEW v").await;
     }
-    let temporal = "CREATE MATERIALIZED VIEW v AS SELECT id, s FROM t JOIN b FOR SYSTEM_TIME AS OF \
-                    PROCTIME() ON t.n = b.n";
-    assert_eq!(refused(&limited.client, temporal).await.0, "53200");
+    // These do not spill.
+    for join in
+        ["ASOF JOIN b ON t.n >= b.n", "JOIN b FOR SYSTEM_TIME AS OF PROCTIME() ON t.n = b.n"]
+    {
+        let view = format!("CREATE MATERIALIZED VIEW v AS SELECT id, s FROM t {join}");
+        assert_eq!(refused(&limited.client, &view).await.0, "53200", "{join}");
+    }
 }
 
 #[tokio::test]
@@ -341,7 +344,9 @@ async fn compute_nodes_stay_within_the_limit() {
     )
     .await;
     until(&client, "SELECT * FROM total", |found| found == [["800000000"]]).await;
-    let kept = "CREATE MATERIALIZED VIEW kept AS SELECT id, repeat('x', n) FROM t";
+    run(&client, "CREATE MATERIALIZED VIEW spilled AS SELECT id, repeat('x', n) s FROM t").await;
+    assert_eq!(value(&client, "SELECT sum(octet_length(s)) FROM spilled").await, "800000000");
+    let kept = "CREATE MATERIALIZED VIEW kept AS SELECT id, repeat('x', n * 5000) FROM t";
     let (code, message) = refused(&client, kept).await;
     assert_eq!(code, "53200", "{message}");
     nodes.iter().for_each(|node| assert_peak_within_limit(node.child.id(), kept));
