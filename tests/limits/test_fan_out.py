@@ -83,9 +83,7 @@ def test_views_whose_epochs_spill_equal_their_queries(tmp_path, commits, steps):
             server.restart()
     server.expect("TABLE copy ORDER BY id", server.rows("TABLE pairs ORDER BY id"))
     assert spilled_bytes(server) > 0
-    assert server.rows("SELECT DISTINCT status FROM eddy_catalog.jobs") == [
-        ("running",)
-    ]
+    server.expect("SELECT DISTINCT status FROM eddy_catalog.jobs", [("running",)])
     until(
         lambda: re.findall(
             r"^eddyline_spilled_bytes [1-9]", server.metrics(), re.MULTILINE
