@@ -4,7 +4,7 @@ use crate::client::{CancelKey, SessionInfo, SessionOptions};
 use crate::deadline::StatementDeadline;
 use crate::transaction::{SessionTransaction, TransactionStatus};
 use eddyline_env::clock::{self, StatementTime};
-use eddyline_env::random;
+use eddyline_env::{random, scheduling};
 use eddyline_ledger::{MemoryLedger, MemoryOwner, OwnerName};
 use eddyline_protocol::Catalog;
 use eddyline_protocol::catalog::Notification;
@@ -189,6 +189,7 @@ impl SessionActivity {
     fn activate(&mut self, owner: &MemoryOwner) -> CancelToken {
         self.replace_cancel(CancelToken::of(owner.clone()));
         self.running = true;
+        scheduling::note_statement();
         self.cancel.clone()
     }
 }

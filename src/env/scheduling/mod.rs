@@ -6,6 +6,9 @@
 
 #[cfg(target_os = "linux")]
 mod time_slice_unsafe;
+mod yielding;
+
+pub use yielding::{is_serving_clients, note_statement, yield_to_clients};
 
 use std::time::Duration;
 use thread_priority::{ThreadPriority, ThreadPriorityValue};
@@ -39,6 +42,7 @@ impl SchedulingClass {
     pub fn enter(self) {
         if let Some(Ok(priority)) = self.priority().map(ThreadPriorityValue::try_from) {
             let _ = ThreadPriority::Crossplatform(priority).set_for_current();
+            yielding::enable();
         }
         self.set_time_slice(0);
     }

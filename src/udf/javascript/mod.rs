@@ -13,6 +13,7 @@ use allocator_unsafe::{EngineMemory, LedgerAllocator};
 use arrow::array::ArrayRef;
 use async_trait::async_trait;
 use eddyline_env::clock;
+use eddyline_env::scheduling::{self, SchedulingClass};
 use eddyline_ledger::MemoryReservation;
 use eddyline_protocol::function::Routine;
 use eddyline_types::{Error, Result};
@@ -62,6 +63,8 @@ struct ScriptRequest {
 struct ScriptControl {
     /// Changes before each call.
     steps: AtomicU64,
+    /// When the thread took its last request.
+    started_nanos: AtomicU64,
     is_dropped: AtomicBool,
     /// Linux schedules a thread under an ID of its own.
     thread: OnceLock<Pid>,
@@ -109,7 +112,7 @@ impl JavaScriptThread {
         let (own, control) = (routine.clone(), thread.control.clone());
         let started =
             eddyline_env::spawn::thread_with_stack("javascript", THREAD_STACK_BYTES, move || {
-                eddyline_env::scheduling::SchedulingClass::Producer.enter();
+                SchedulingClass::Producer.enter();
                 run(&own, &control, allocator, loaded, &received)
             });
         started.map_err(|error| runtime::unavailable(routine, &format!("no thread: {error}")))?;
@@ -199,6 +202,7 @@ fn engine(
     let (control, flag, timeout) = (control.clone(), is_interrupted.clone(), routine.timeout());
     let (mut seen, mut since) = (0, clock::now());
     engine.set_interrupt_handler(Some(Box::new(move || {
+        scheduling::yield_to_clients(control.started_nanos.load(Ordering::Relaxed));
         let steps = control.steps.load(Ordering::Relaxed);
         if steps != seen {
             (seen, since) = (steps, clock::now());
@@ -236,6 +240,7 @@ fn run(
         // A caller that is gone has closed the requests too.
         let _ = loaded.send(Ok(()));
         for request in requests {
+            control.started_nanos.store(clock::monotonic_nanos(), Ordering::Relaxed);
             let outcome = script.serve(&function, &intrinsics, &request);
             let _ = request.reply.send(outcome);
         }
