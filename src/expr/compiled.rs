@@ -6,7 +6,7 @@
 //!
 //! A batch whose intermediate values are too large is evaluated in parts: see [`crate::memory`].
 
-use crate::blocking::LikePatterns;
+use crate::blocking::{has_like, is_large_batch};
 use crate::encode::{decode, positional_schema};
 use crate::errors::{from_datafusion, is_row_error};
 use crate::let_binding::{HiddenCalls, bind_in_coalesce};
@@ -54,12 +54,12 @@ enum CompiledForm {
     Column(usize),
     /// The same for every row.
     Constant(ScalarValue),
-    /// Everything else.
-    Physical(Arc<dyn PhysicalExpr>, LikePatterns),
+    /// Everything else, and whether it has one of Arrow's `LIKE`s.
+    Physical(Arc<dyn PhysicalExpr>, bool),
 }
 
 /// Replaces the functions that DataFusion leaves to its optimizer: `coalesce`, and `now`, which
-/// becomes the transaction's time.
+/// becomes the transaction's time. It also makes [`LIKE`](crate::like) interruptible.
 pub fn executable(expr: Expr) -> datafusion::common::Result<Expr> {
     let now = LazyCell::new(|| {
         ScalarValue::TimestampMicrosecond(
@@ -82,7 +82,7 @@ pub fn executable(expr: Expr) -> datafusion::common::Result<Expr> {
                     .map(|value| (Box::new(value.clone().is_not_null()), Box::new(value)));
                 Transformed::yes(Expr::Case(Case::new(None, branches.collect(), last)))
             }
-            other => Transformed::no(other),
+            other => crate::like::interruptible(other),
         })
     });
     Ok(replaced?.data)
@@ -184,8 +184,7 @@ impl CompiledExpr {
                     &PhysicalPlanningContext::default(),
                 )
                 .map_err(from_datafusion)?;
-                let patterns = LikePatterns::of(physical.as_ref());
-                CompiledForm::Physical(physical, patterns)
+                CompiledForm::Physical(physical.clone(), has_like(physical.as_ref()))
             }
         };
         let data_type = match &kind {
@@ -265,18 +264,18 @@ impl CompiledExpr {
     fn evaluate_whole(&self, batch: &RecordBatch) -> Result<ArrayRef> {
         let rows = batch.num_rows();
         memory::reserve(self.constant_bytes.saturating_mul(rows))?;
-        let (physical, patterns) = match &self.kind {
+        let (physical, has_like) = match &self.kind {
             CompiledForm::Column(i) => return Ok(batch.column(*i).clone()),
             CompiledForm::Constant(value) => {
                 return value.to_array_of_size(rows).map_err(from_datafusion);
             }
-            CompiledForm::Physical(physical, patterns) => (physical, patterns),
+            CompiledForm::Physical(physical, has_like) => (physical, *has_like),
         };
         if rows == 0 {
             return Ok(arrow::array::new_empty_array(&self.data_type));
         }
         let value = watchdog::block_in_place_if(
-            || patterns.may_be_slow(batch),
+            || has_like && is_large_batch(batch),
             || physical.evaluate(batch),
         );
         let array = into_column(value.map_err(from_datafusion)?, rows)?;

@@ -153,7 +153,6 @@ fn from_text(message: &str) -> Option<Error> {
             "42P20",
             "a window frame cannot end before it starts",
         ),
-        ("Compiled regex exceeds size limit", "54000", "the pattern is too long"),
         ("Percentile value must be between", "22003", "percentile value is not between 0 and 1"),
     ] {
         if message.contains(words) {

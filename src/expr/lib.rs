@@ -3,16 +3,16 @@
 //!
 //! Reading order: [`bound`] (bound queries), [`encode`] (serialization), [`compiled`] (evaluation),
 //! [`registry`] (function lookup). Scalar functions are in [`operators`], [`casts`],
-//! [`assignment`], [`rounding`], [`dates`], [`intervals`], `like_escape`, [`time_windows`] and
-//! [`functions`]. Aggregates are in [`extremes`], `sums`, [`statistics`], [`ordered_sets`] and
-//! [`vector_totals`]. [`windows`], [`running`] and [`aggregates`] evaluate calls over a partition
-//! or group. [`guard`] short-circuits AND and OR, [`pg_types`] names types, [`errors`] assigns
-//! SQLSTATEs, and [`walk`] traverses expressions and plans. [`ordering`] has the sort keys of
-//! nested types, [`frames`] the window frames that DataFusion lacks, and [`rules`] the optimizer
-//! rules that may run. [`cost`] estimates rows and orders joins. [`text_search`] is full-text
-//! search, and [`index_terms`] what GIN indexes store. [`memory`] bounds what one batch allocates,
-//! and [`unnest`] gives the rows of set-returning functions in parts. `legacy` has the arithmetic
-//! that stored plans of earlier releases call. This crate does no I/O and parses no SQL.
+//! [`assignment`], [`rounding`], [`dates`], [`intervals`], [`like`], `like_escape`,
+//! [`time_windows`] and [`functions`]. Aggregates are in [`extremes`], `sums`, [`statistics`],
+//! [`ordered_sets`] and [`vector_totals`]. [`windows`], [`running`] and [`aggregates`] evaluate
+//! calls over a partition or group. [`guard`] short-circuits AND and OR, [`pg_types`] names types,
+//! [`errors`] assigns SQLSTATEs, and [`walk`] traverses expressions and plans. [`ordering`] has the
+//! sort keys of nested types, [`frames`] the window frames that DataFusion lacks, and [`rules`] the
+//! optimizer rules that may run. [`cost`] estimates rows and orders joins. [`text_search`] is
+//! full-text search, and [`index_terms`] what GIN indexes store. [`memory`] bounds what one batch
+//! allocates, and [`unnest`] gives the rows of set-returning functions in parts. `legacy` has the
+//! arithmetic that stored plans of earlier releases call. This crate does no I/O and parses no SQL.
 
 pub mod aggregates;
 pub mod assignment;
@@ -36,6 +36,7 @@ pub mod interrupt;
 pub mod intervals;
 mod legacy;
 pub mod let_binding;
+pub mod like;
 pub mod like_escape;
 pub mod memory;
 pub mod operators;

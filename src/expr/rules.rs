@@ -9,6 +9,7 @@ mod null_safe_joins;
 mod security_barrier;
 
 use crate::let_binding::{HiddenCalls, bind_in_coalesce, is_coalesce};
+use crate::like;
 use crate::walk::{WalkPlan, WalkTree};
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, FunctionalDependencies, NullEquality, Result};
@@ -161,7 +162,10 @@ impl OptimizerRule for GuardedRule {
                     // The plan of a view.
                     None => |expr| bind_in_coalesce(expr, HiddenCalls::Pure),
                 };
-                let plan = with_expressions(plan, is_coalesce, bound)?.data;
+                let mut plan = with_expressions(plan, is_coalesce, bound)?.data;
+                if config.query_execution_start_time().is_some() {
+                    plan = with_expressions(plan, like::is_slow_constant, like::foldable)?.data;
+                }
                 let Transformed { data, transformed: is_shielded, .. } =
                     with_expressions(plan, may_become_list, shielded)?;
                 let simplified =

@@ -289,6 +289,7 @@ async fn optimized(
     }
     guard_plan(plan)
         .and_then(with_range_keys)
+        .and_then(eddyline_expr::like::interruptible_in_plan)
         .and_then(physical::recursion::with_shared_work_tables)
 }
 

@@ -173,6 +173,7 @@ def test_a_timeout_ends_planning(client, statement):
     assert texts(client, "SELECT i FROM t") == [("1",)]
 
 
+SLOW_PATTERN = "'%' || repeat('a_', 50000) || 'b%'"
 SLOW_CALL = "translate(repeat(n::text, 20000), repeat('abc', 20), 'x')"
 
 
@@ -184,8 +185,10 @@ SLOW_CALL = "translate(repeat(n::text, 20000), repeat('abc', 20), 'x')"
         "SELECT a @> a FROM (SELECT array_agg(n) a FROM generate_series(1, 300000) n) s",
         "SELECT a @> a FROM (SELECT jsonb_agg(n) a FROM generate_series(1, 100000) n) s",
         "SELECT translate(repeat('a', 1000000 * i), repeat('b', 100000), '') FROM t",
+        f"SELECT count(*) FROM generate_series(1, 3) n WHERE repeat('a', 999999 + n) ILIKE {SLOW_PATTERN}",
+        f"SELECT repeat('a', 1000000) LIKE {SLOW_PATTERN}",
     ],
-    ids=["projection", "aggregate", "array", "jsonb", "text"],
+    ids=["projection", "aggregate", "array", "jsonb", "text", "like", "constant like"],
 )
 def test_a_timeout_ends_an_evaluation(shared_server, client, statement):
     client.execute("SET statement_timeout = '2s'")
@@ -242,3 +245,22 @@ def test_steps_of_with_that_read_the_last_one_twice(client, step, expected):
     client.execute("BEGIN READ ONLY")
     assert client.execute(query, [1]).fetchall() == [(expected,)]
     client.execute("ROLLBACK")
+
+
+def test_a_pattern_from_a_column_in_each_clause(server, postgres):
+    setup = """CREATE TEMP TABLE p AS SELECT * FROM (VALUES (1, 'äb', '_b'), (2, 'a%', 'a\\%'),
+        (3, 'abc', '%c'), (4, NULL, '%'), (5, 'a', NULL)) v (id, s, pattern)"""
+    queries = [
+        "SELECT s LIKE pattern, s NOT LIKE pattern, s NOT ILIKE pattern FROM p WHERE id > 1 ORDER BY id",
+        "SELECT s LIKE pattern, count(*) FROM p GROUP BY 1 ORDER BY 1",
+        "SELECT s LIKE pattern, count(*) FROM p GROUP BY ROLLUP (1) ORDER BY 1, 2",
+        "SELECT count(*) FILTER (WHERE s LIKE pattern), bool_and(s LIKE pattern) FROM p",
+        "SELECT count(*) OVER (PARTITION BY s LIKE pattern) FROM p ORDER BY s LIKE pattern, id",
+        "SELECT a.id, b.id FROM p a JOIN p b ON a.s LIKE b.pattern ORDER BY 1, 2",
+        "SELECT id FROM p a WHERE EXISTS (SELECT FROM p WHERE a.s LIKE pattern) ORDER BY 1",
+        "SELECT 'abc' LIKE (SELECT pattern FROM p WHERE id = 3), 'abc' LIKE 'a' || '%'",
+    ]
+    with connect(server.url) as ours, connect(postgres.url) as theirs:
+        ours.execute(setup.replace("TEMP", ""))
+        theirs.execute(setup)
+        assert [texts(ours, q) for q in queries] == [texts(theirs, q) for q in queries]

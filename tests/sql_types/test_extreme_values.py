@@ -61,7 +61,7 @@ def test_functions(postgres, server):
 def test_a_long_like_pattern(server):
     query = "SELECT repeat('ba', n) LIKE repeat('%a', 20000) FROM unnest(ARRAY[19999, 20000]) n"
     assert server.rows(query) == [("f",), ("t",)]
-    assert server.refusal("SELECT 'abc' LIKE repeat('%a_', 20000)")[0] == "54000"
+    assert server.rows("SELECT 'abc' LIKE repeat('%a_', 20000)") == [("f",)]
 
 
 @pytest.mark.cluster_sample

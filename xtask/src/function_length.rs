@@ -6,7 +6,7 @@
 /// The longest function, from its signature to its closing brace.
 const MAX_LINES: usize = 70;
 /// How many functions are longer. This figure may only fall.
-const LONG_FUNCTIONS: usize = 155;
+const LONG_FUNCTIONS: usize = 154;
 
 /// A function of more than [`MAX_LINES`] lines.
 pub(crate) struct LongFunction {

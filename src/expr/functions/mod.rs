@@ -219,11 +219,6 @@ pub fn find(name: &str) -> Option<Arc<ScalarUDF>> {
     BY_NAME.get(name).cloned()
 }
 
-/// A function's name without the prefix that it has in plans.
-pub(crate) fn sql_name(function: &ScalarUDF) -> &str {
-    function.inner().downcast_ref::<OverloadedFunction>().map_or(function.name(), |ours| ours.name)
-}
-
 /// Whether a function is one of the registry.
 pub fn is_registered(function: &ScalarUDF) -> bool {
     function.inner().downcast_ref::<OverloadedFunction>().is_some()
