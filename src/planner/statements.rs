@@ -12,7 +12,7 @@ use eddyline_sql::bind::utility::{feed, session, verify};
 use eddyline_sql::bind::{Binder, DependencyNames, privileges, query};
 use eddyline_sql::parse::{CreateTree, StatementTree, on_big_stack};
 use eddyline_sql::statement::{BindContext, BoundStatement, ParsedStatement};
-use eddyline_types::sql_types::PADDED_TEXT;
+use eddyline_types::sql_types::{PADDED_TEXT, with_elements};
 use eddyline_types::{Result, SqlType};
 use sqlparser::ast::{ObjectType, Statement};
 
@@ -145,6 +145,6 @@ fn bind_sql(binder: &Binder<'_>, statement: &Statement) -> Result<BoundStatement
 }
 
 fn parameter_type(declared: ColumnType) -> DataType {
-    let is_padded = matches!(declared.sql_type(), SqlType::Char(_));
-    if is_padded && declared.data_type == DataType::Utf8 { PADDED_TEXT } else { declared.data_type }
+    let is_padded = matches!(declared.sql_type().element(), SqlType::Char(_));
+    if is_padded { with_elements(&declared.data_type, PADDED_TEXT) } else { declared.data_type }
 }

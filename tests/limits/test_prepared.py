@@ -257,30 +257,53 @@ def test_28000_parameters_fit(tmp_path, clause):
     assert server.rows(same) == [("7000",)]
 
 
+CHAR_STATEMENTS = [
+    "SELECT $1 = 'a', length($1), $1 || '|', $1",
+    "SELECT id FROM c WHERE padded = $1",
+    "SELECT id FROM c WHERE plain = $1",
+    "INSERT INTO c VALUES (3, $1, $1) RETURNING padded, plain",
+]
+CHAR_ARRAY_STATEMENTS = [
+    "SELECT id FROM c WHERE padded = ANY ($1)",
+    "SELECT id FROM c WHERE plain = ANY ($1)",
+    "SELECT $1, $1[1], length($1[1]), $1[1] = 'a', $1[1] || '|', $1::text, pg_typeof($1)",
+    "SELECT $1::text[], $1::varchar[], $1::char(3)[], $1::char(3)[]::text[]",
+    "SELECT u, length(u) FROM unnest($1) u",
+    "SELECT unnest($1), ARRAY[$1[1], 'b  '::bpchar], pg_typeof(ARRAY[$1[1]])",
+    "SELECT $1 @> ARRAY['a'::bpchar], 'a' = ANY ($1), 'a' LIKE ANY ($1)",
+    "INSERT INTO c VALUES (3, $1[1], $1[1], $1) RETURNING padded, plain, many",
+]
+
+
 @pytest.mark.parametrize(
-    "statement",
+    ("declared", "oid", "value", "statements"),
     [
-        "SELECT $1 = 'a', length($1), $1 || '|', $1",
-        "SELECT id FROM c WHERE padded = $1",
-        "SELECT id FROM c WHERE plain = $1",
-        "INSERT INTO c VALUES (3, $1, $1) RETURNING padded, plain",
+        ("char(3)", 1042, "a ", CHAR_STATEMENTS),
+        ("char(3)[]", 1014, '{"a "}', CHAR_ARRAY_STATEMENTS),
     ],
+    ids=["scalar", "array"],
 )
-def test_the_blanks_of_a_char_parameter_are_padding(server, postgres, statement):
-    def answers(connection):
+def test_the_blanks_of_a_char_parameter_are_padding(
+    server, postgres, declared, oid, value, statements
+):
+    def answers(connection, statement):
         for setup in (
             "DROP TABLE IF EXISTS c",
-            "CREATE TABLE c (id int, padded char(4), plain text PRIMARY KEY)",
+            "CREATE TABLE c (id int, padded char(4), plain text PRIMARY KEY, many text[])",
             "INSERT INTO c VALUES (1, 'a', 'b'), (2, 'b', 'a ')",
-            f"PREPARE p (char(3)) AS {statement}",
+            f"PREPARE p ({declared}) AS {statement}",
         ):
             connection.execute(setup)
-        executed = texts(connection, "EXECUTE p('a ')")
+        executed = texts(connection, f"EXECUTE p('{value}')")
         connection.execute("DEALLOCATE p; DELETE FROM c WHERE id = 3")
-        sent = connection.pgconn.exec_params(statement.encode(), [b"a "], [1042])
+        sent = connection.pgconn.exec_params(
+            statement.encode(), [value.encode()], [oid]
+        )
         assert not sent.error_message
         rows, columns = range(sent.ntuples), range(sent.nfields)
         return executed, [[sent.get_value(r, c) for c in columns] for r in rows]
 
     with connect(server.url) as ours, connect(postgres.url) as theirs:
-        assert answers(ours) == answers(theirs)
+        assert {one: answers(ours, one) for one in statements} == {
+            one: answers(theirs, one) for one in statements
+        }

@@ -299,12 +299,24 @@ pub fn oid(data_type: &DataType) -> u32 {
     SqlType::of(data_type).oid()
 }
 
-/// Among the declared types of parameters: `bpchar`. Its values are sent as `Utf8`.
+/// Among the declared types of parameters: `bpchar`, also as an element. Its values are sent as
+/// `Utf8`.
 pub const PADDED_TEXT: DataType = DataType::LargeUtf8;
 
 /// The type that the binder is given for a parameter's type OID.
 pub fn parameter_type(oid: u32) -> Option<DataType> {
-    if oid == PG_BPCHAR.oid { Some(PADDED_TEXT) } else { from_oid(oid) }
+    let is_padded = oid == PG_BPCHAR.oid || oid == PG_BPCHAR.array_oid;
+    from_oid(oid).map(|of| if is_padded { with_elements(&of, PADDED_TEXT) } else { of })
+}
+
+/// An array type with other elements, or `element` itself for a type that is no array.
+pub fn with_elements(of: &DataType, element: DataType) -> DataType {
+    match of {
+        DataType::List(field) => {
+            DataType::new_list(with_elements(field.data_type(), element), true)
+        }
+        _ => element,
+    }
 }
 
 /// The Arrow type for a parameter's type OID; `None` if it is unspecified or unknown.

@@ -63,7 +63,7 @@ fn plain_cast(value: TypedExpr, to: &DataType) -> Result<TypedExpr> {
 }
 
 /// The type of an array's innermost elements.
-pub(super) fn leaf(ty: &DataType) -> &DataType {
+pub(in crate::bind) fn leaf(ty: &DataType) -> &DataType {
     if let DataType::List(element) = ty { leaf(element.data_type()) } else { ty }
 }
 
@@ -241,6 +241,17 @@ impl QueryBinder<'_> {
         }
     }
 
+    /// The elements of a `char(n)` array lose their padding in an array of other text.
+    fn without_lost_padding(&mut self, value: TypedExpr, to: &SqlType) -> Result<TypedExpr> {
+        let is_lost = value.is_char_array()
+            && to.element() != to
+            && matches!(to.element(), SqlType::Text | SqlType::Varchar(_));
+        if !is_lost {
+            return Ok(value);
+        }
+        self.call("eddy_trimmed", vec![TypedExpr::new(value.expr, value.ty)])
+    }
+
     /// The assignment cast into a column.
     pub fn assign(&mut self, value: TypedExpr, column: &ColumnDef) -> Result<TypedExpr> {
         if !is_assignable(&value.ty, &column.ty.data_type, value.expr.as_literal().is_some()) {
@@ -253,7 +264,8 @@ impl QueryBinder<'_> {
                 .with_hint("You will need to rewrite or cast the expression."));
         }
         let value = self
-            .in_interval_fields(value, column)
+            .without_lost_padding(value, &column.ty.sql_type())
+            .and_then(|value| self.in_interval_fields(value, column))
             .and_then(|value| self.convert(value, &column.ty.data_type))?;
         let value = self.fitted_number(value, column)?;
         if column.ty.declared.is_some() {
@@ -319,6 +331,10 @@ impl QueryBinder<'_> {
         let is_text = matches!(&value.expr, Expr::Placeholder(of) if self.inference.beside_text.contains(&of.id))
             && value.is_untyped();
         let value = if is_text { self.convert(value, &DataType::Utf8)? } else { value };
+        let value = match types::builtin_type(to) {
+            Ok(target) => self.without_lost_padding(value, &target)?,
+            Err(_) => value,
+        };
         let value = self.cast_to_storage(TypedExpr { domain: None, ..value }, to)?;
         let is_lost = |written: &SqlType| {
             matches!(value.flavor, TypeDetail::Plain)

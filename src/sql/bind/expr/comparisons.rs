@@ -259,7 +259,7 @@ impl QueryBinder<'_> {
             let to = super::coercion::with_dimensions_of(&array, DataType::new_list(element, true));
             array = self.convert(array, &to)?;
         }
-        if is_trimmed && array.element_type().is_some() {
+        if is_trimmed && array.element_type().is_some() || array.is_char_array() {
             array = self
                 .flattened(array)
                 .and_then(|array| self.call("eddy_trimmed", vec![array]))

@@ -12,7 +12,7 @@ use eddyline_types::numeric::NumberType;
 use eddyline_types::sql_types::is_json;
 use eddyline_types::sql_types::is_scalar_struct;
 use eddyline_types::sql_types::is_text;
-use eddyline_types::{Error, Result, SqlState, map};
+use eddyline_types::{Error, Result, SqlState, SqlType, map};
 use sqlparser::ast::{AccessExpr, Expr as Sql, Subscript};
 
 fn not_subscriptable(ty: &DataType) -> Error {
@@ -173,7 +173,13 @@ impl QueryBinder<'_> {
         if elements.is_empty() {
             return Ok(TypedExpr::untyped(Some("{}")));
         }
-        let elements = self.unify("ARRAY", elements)?;
+        let mut elements = self.unify("ARRAY", elements)?;
+        if matches!(elements[0].flavor, TypeDetail::Char(0)) {
+            let flavor = TypeDetail::Scalar(SqlType::Char(None));
+            let padded =
+                |one: TypedExpr| TypedExpr { flavor: flavor.clone(), ..one.with_own_padding() };
+            elements = elements.into_iter().map(padded).collect();
+        }
         let (ty, detail) =
             (DataType::new_list(elements[0].ty.clone(), true), elements[0].modified_detail());
         Ok(TypedExpr::new(

@@ -10,6 +10,7 @@ use datafusion::logical_expr::{Expr, lit};
 use datafusion::scalar::ScalarValue;
 use eddyline_expr::functions::enums::{LABEL, RANK};
 use eddyline_protocol::declared_type::DeclaredType;
+use eddyline_types::sql_types::with_elements;
 use eddyline_types::{ObjectId, Result};
 use std::sync::Arc;
 
@@ -32,13 +33,6 @@ fn converted(
     of: &DeclaredType,
     element: DataType,
 ) -> Result<TypedExpr> {
-    fn with_elements(ty: &DataType, element: DataType) -> DataType {
-        if let DataType::List(inner) = ty {
-            DataType::new_list(with_elements(inner.data_type(), element), true)
-        } else {
-            element
-        }
-    }
     let (ty, id) = (with_elements(&value.ty, element), of.id.map_or(0, |id| i64::from(id.0)));
     Ok(TypedExpr::new(
         internal(

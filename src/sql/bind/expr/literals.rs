@@ -1,6 +1,6 @@
 //! Literals and parameters.
 
-use super::TypedExpr;
+use super::{TypeDetail, TypedExpr, leaf};
 use crate::bind::query::{QueryBinder, unsupported};
 use arrow::datatypes::{DataType, Field};
 use datafusion::logical_expr::Expr;
@@ -10,7 +10,7 @@ use eddyline_expr::functions::types::ArgType;
 use eddyline_expr::operators::types::literal_type;
 use eddyline_types::numeric::{NumberType, Numeric};
 use eddyline_types::sql_types::PADDED_TEXT;
-use eddyline_types::{Error, Result, SqlState};
+use eddyline_types::{Error, Result, SqlState, SqlType};
 use sqlparser::ast::{self, DateTimeField, Value};
 use std::sync::Arc;
 
@@ -91,8 +91,9 @@ impl QueryBinder<'_> {
                 let known = &mut self.inference.parameters;
                 known.resize(known.len().max(index + 1), None);
                 let value = parameter(&format!("${}", index + 1), known[index].clone());
-                let is_padded = self.binder.types.get(index) == Some(&Some(PADDED_TEXT));
-                if is_padded { value.without_own_padding() } else { value }
+                let declared = self.binder.types.get(index).and_then(Option::as_ref);
+                let is_padded = declared.is_some_and(|of| *leaf(of) == PADDED_TEXT);
+                value.with_detail(is_padded.then_some(TypeDetail::Scalar(SqlType::Char(None))))
             }
             other => TypedExpr::untyped(Some(
                 &bits(other).ok_or_else(|| unsupported(format!("the literal {other}")))?,

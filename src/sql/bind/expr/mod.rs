@@ -32,6 +32,7 @@ mod windows;
 
 pub(super) use aggregates::aggregate_call;
 pub(super) use calls::{call_syntax, plain_arguments};
+pub(super) use coercion::leaf;
 pub(super) use enums::order_key;
 pub use enums::ranked_type;
 pub(super) use sql_functions::FunctionFrame;

@@ -213,6 +213,10 @@ impl TypedExpr {
                     ..self
                 }
             }
+            Some(TypeDetail::Scalar(SqlType::Char(None))) if self.ty == DataType::Utf8 => {
+                let is_trimmed = matches!(self.flavor, TypeDetail::Char(0));
+                if is_trimmed { self } else { self.without_own_padding() }
+            }
             _ => TypedExpr { flavor: detail.unwrap_or(self.flavor), ..self },
         }
     }
@@ -234,6 +238,11 @@ impl TypedExpr {
             }
             _ => self,
         }
+    }
+
+    /// Whether it is an array of `char(n)` or `bpchar`, whose elements may have their padding.
+    pub fn is_char_array(&self) -> bool {
+        self.element_type().is_some() && matches!(self.flavor, TypeDetail::Scalar(SqlType::Char(_)))
     }
 
     /// Whether it is an array or a row with `char(n)` inside.

@@ -40,7 +40,7 @@ use super::{Binder, output};
 use arrow::datatypes::DataType;
 use datafusion::common::Column;
 use datafusion::logical_expr::{Expr, LogicalPlan, SortExpr};
-use eddyline_types::sql_types::PADDED_TEXT;
+use eddyline_types::sql_types::{PADDED_TEXT, with_elements};
 use eddyline_types::{Error, Result};
 use scope::{QueryLevel, ScopeColumn};
 use sqlparser::ast::{Query, SetExpr, Spanned};
@@ -157,7 +157,13 @@ impl Binder<'_> {
         &self,
         bind: impl Fn(&mut QueryBinder<'_>) -> Result<T>,
     ) -> Result<(T, Vec<DataType>)> {
-        let sent = |of: &DataType| if *of == PADDED_TEXT { DataType::Utf8 } else { of.clone() };
+        let sent = |of: &DataType| {
+            if *super::expr::leaf(of) == PADDED_TEXT {
+                with_elements(of, DataType::Utf8)
+            } else {
+                of.clone()
+            }
+        };
         let parameters = self.types.iter().map(|of| of.as_ref().map(sent)).collect();
         let mut inference = StatementInference { parameters, ..StatementInference::default() };
         loop {

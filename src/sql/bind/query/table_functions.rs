@@ -108,7 +108,7 @@ impl QueryBinder<'_> {
         for written in &values {
             match self.expr(written)? {
                 row if is_composite(&row.ty) => items.extend(self.fields(row)?),
-                value => items.push((output::column_name(written), value)),
+                value => items.push((output::column_name(written), value.with_own_padding())),
             }
         }
         Ok(items)
