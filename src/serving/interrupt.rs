@@ -6,7 +6,7 @@
 
 use crate::cancel::CancelToken;
 use crate::failure::{from_datafusion, into_datafusion};
-use crate::physical::HybridHashJoinExec;
+use crate::physical::{HybridHashJoinExec, yielding};
 use arrow::array::RecordBatch;
 use arrow::datatypes::{FieldRef, Schema};
 use datafusion::common::tree_node::Transformed;
@@ -15,7 +15,6 @@ use datafusion::logical_expr::ColumnarValue;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::lit;
 use datafusion::physical_plan::ExecutionPlan;
-use datafusion::physical_plan::coop::CooperativeExec;
 use datafusion::physical_plan::filter::{FilterExec, FilterExecBuilder};
 use datafusion::physical_plan::joins::utils::JoinFilter;
 use datafusion::physical_plan::joins::{
@@ -73,7 +72,7 @@ pub fn interruptible(
         } else {
             return Ok(Transformed::no(node));
         };
-        Ok(Transformed::yes(Arc::new(CooperativeExec::new(node)) as Arc<dyn ExecutionPlan>))
+        Ok(Transformed::yes(yielding(node)))
     });
     Ok(done?.data)
 }

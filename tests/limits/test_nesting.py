@@ -264,3 +264,10 @@ def test_a_pattern_from_a_column_in_each_clause(server, postgres):
         ours.execute(setup.replace("TEMP", ""))
         theirs.execute(setup)
         assert [texts(ours, q) for q in queries] == [texts(theirs, q) for q in queries]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("name", ["in subquery", "lateral"])
+def test_more_nested_joins_than_a_task_has_budget(client, name):
+    nested = CONSTRUCTS[name].nested
+    assert texts(client, nested(160)) == texts(client, nested(2))

@@ -16,7 +16,7 @@ use datafusion::physical_plan::{
     SendableRecordBatchStream, StatisticsArgs,
 };
 use futures::stream::BoxStream;
-use futures::{StreamExt, TryStreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use std::fmt::Formatter;
 use std::sync::Arc;
 
@@ -145,11 +145,23 @@ impl AdapterExec {
         });
         // One batch can have any number of parts, and the statement must be able to end between
         // them.
-        datafusion::physical_plan::coop::make_cooperative(Box::pin(RecordBatchStreamAdapter::new(
-            self.schema(),
-            batches,
-        )))
+        cooperative(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))
     }
+}
+
+/// Spends the task's budget after each batch. DataFusion's wrapper spends it before it polls its
+/// input, so more than 128 nested ones would yield for ever.
+fn cooperative(rows: SendableRecordBatchStream) -> SendableRecordBatchStream {
+    let schema = rows.schema();
+    let batches = rows.then(|batch| tokio::task::coop::consume_budget().map(|()| batch));
+    Box::pin(RecordBatchStreamAdapter::new(schema, batches))
+}
+
+/// `input`, which now yields periodically.
+pub(crate) fn yielding(input: Plan) -> Plan {
+    let execute =
+        |input: &Plan, partition, context| input.execute(partition, context).map(cooperative);
+    AdapterExec::wrapping(input, Arc::new(execute))
 }
 
 /// The projection that a node stands in for, or else the node.

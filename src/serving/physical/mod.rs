@@ -23,7 +23,7 @@ mod term_scan;
 mod unnest;
 mod window;
 
-pub(crate) use adapter::is_transparent;
+pub(crate) use adapter::{is_transparent, yielding};
 pub(crate) use batch_sizes::BatchSizes;
 pub(crate) use hash_join::HybridHashJoinExec;
 pub(crate) use scan::RelationScanExec;
