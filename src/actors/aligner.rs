@@ -176,6 +176,7 @@ mod tests {
             term: 1,
             kind: BarrierKind::Plain,
             mutation: None,
+            held: Vec::new(),
         };
         ChannelMessage::Barrier(Arc::new(InjectedBarrier {
             attempt: 1,

@@ -175,9 +175,9 @@ impl ShardRegistry {
         for BuildJob { job, generation, differences, .. } in &plan.jobs {
             if differences.iter().any(|difference| difference.missed.is_some()) {
                 // Uploads that were left out of their commits still count as pending.
-                self.store().discard(&Vec::from_iter(job.graph.tables.iter().map(|t| t.id)));
+                self.store().discard(&Vec::from_iter(job.table_ids()));
             }
-            job.graph.tables.iter().for_each(|table| self.store().register(table));
+            job.tables().for_each(|table| self.store().register(&table));
             if let Some(table) = job.graph.materialized().filter(|_| self.config().keeps_past) {
                 self.store().keep_history(table);
             }

@@ -106,6 +106,7 @@ mod tests {
             term: 1,
             kind: BarrierKind::Plain,
             mutation: None,
+            held: Vec::new(),
         };
         Arc::new(InjectedBarrier { attempt: 1, barrier, injected_nanos: 0 })
     }

@@ -28,8 +28,11 @@ pub struct ShardDifference {
     schema: SchemaRef,
     /// Those that are left.
     vnodes: Range<VNode>,
-    /// For an index join: the columns by which rows are dispatched to it.
+    /// The columns that say which rows are this shard's, if the tables' keys do not.
     hashed: Option<Vec<usize>>,
+    /// The operator that takes the rows. A backfill takes all columns of its table, so they enter
+    /// behind it.
+    level: usize,
     /// Changes of the new input.
     waiting: Vec<Chunk>,
     waiting_bytes: usize,
@@ -49,10 +52,11 @@ impl ShardDifference {
             let takes_part = difference.is_partitioned || vnodes.start == 0;
             return takes_part.then(|| {
                 Box::new(ShardDifference {
+                    hashed: difference.rehashed.clone(),
+                    level: 1,
                     difference,
                     schema: fragment.head_schema.clone(),
                     vnodes,
-                    hashed: None,
                     waiting: Vec::new(),
                     waiting_bytes: 0,
                     missed: None,
@@ -67,6 +71,7 @@ impl ShardDifference {
             difference,
             schema: join.sides[1 - join.stored].schema.clone(),
             vnodes,
+            level: usize::from(hashed.is_none()),
             hashed,
             waiting: Vec::new(),
             waiting_bytes: 0,
@@ -182,8 +187,7 @@ impl ShardDifference {
             return Ok(0);
         }
         let bytes = chunk.size_bytes() + chunk.num_rows() * ROW_OVERHEAD_BYTES;
-        // A backfill operator takes all columns of its table, so the rows enter behind it.
-        chain.push(usize::from(self.hashed.is_none()), 0, chunk, ctx).await.map(|()| bytes)
+        chain.push(self.level, 0, chunk, ctx).await.map(|()| bytes)
     }
 
     fn own_rows(&self, chunk: &Chunk) -> Result<Chunk> {

@@ -29,6 +29,7 @@ pub mod expansion;
 mod external_calls;
 mod function_calls;
 pub mod host;
+mod inheritance;
 pub mod input;
 pub mod memory;
 mod message;

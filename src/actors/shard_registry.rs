@@ -581,8 +581,7 @@ impl ShardRegistry {
                     dropped
                         .iter()
                         .filter_map(|job| registry.jobs.get(job))
-                        .flat_map(|e| &e.job.graph.tables)
-                        .map(|t| t.id),
+                        .flat_map(|e| e.job.table_ids()),
                 );
                 // Their shards exit by themselves; only the entries are removed here.
                 dropped.iter().for_each(|job| drop(registry.remove(*job)));
@@ -593,7 +592,7 @@ impl ShardRegistry {
             let tables: Vec<TableId> = jobs
                 .iter()
                 .filter_map(|j| registry.jobs.get(j))
-                .flat_map(|e| e.job.graph.tables.iter().map(|t| t.id))
+                .flat_map(|e| e.job.table_ids())
                 .collect();
             let job = jobs.first().copied().unwrap_or_default();
             if let Some(domain) = registry.domains.get_mut(&barrier.domain) {

@@ -11,6 +11,7 @@ use crate::backfill_throttle::BackfillThrottle;
 use crate::chain::{OperatorChain, ShardContext, ShardFailure, yield_once};
 use crate::difference::ShardDifference;
 use crate::dml::QueuedDml;
+use crate::inheritance::ShardInheritance;
 use crate::input::{InputEvent, ShardInput};
 use crate::memory::ShardMemory;
 use crate::message::{InjectedBarrier, MailboxMessage};
@@ -91,6 +92,7 @@ pub struct ShardTask {
     /// Set until its backfill is complete.
     pub throttle: Option<BackfillThrottle>,
     pub difference: Option<Box<ShardDifference>>,
+    pub(crate) inheritance: Option<Box<ShardInheritance>>,
 }
 
 enum ShardEvent {
@@ -111,9 +113,17 @@ impl ShardTask {
     /// dropped.
     pub async fn run(mut self, ready: oneshot::Sender<()>) -> Result<(), ShardFailure> {
         self.ctx.slice_started = clock::monotonic_nanos();
-        self.load().await?;
         // The receiver is gone if the build was aborted; the worker then stops this task.
-        let _ = ready.send(());
+        let signal = move || ready.send(()).unwrap_or_default();
+        if let Some(inheritance) = &mut self.inheritance {
+            // This may take longer than a build may.
+            signal();
+            Box::pin(inheritance.convert(&mut self.ctx)).await?;
+            self.load().await?;
+        } else {
+            self.load().await?;
+            signal();
+        }
         let slowness = self.ctx.slowness.clone();
         loop {
             let event = self.next().await?;
@@ -492,6 +502,9 @@ impl ShardTask {
                 .or_else(|failure| self.isolate_failure(failure))?;
         }
         self.report(&injected);
+        if let Some(inheritance) = self.inheritance.take() {
+            Box::pin(inheritance.push_keys(&mut self.chain, &mut self.ctx)).await?;
+        }
         self.apply_difference(Some(
             self.ctx.reader.store().spill_bytes() / self.identity.shards as usize,
         ))

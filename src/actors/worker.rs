@@ -288,7 +288,7 @@ impl ShardRegistry {
             let tables: Vec<TableId> = jobs
                 .iter()
                 .filter_map(|j| registry.jobs.get(j))
-                .flat_map(|e| e.job.graph.tables.iter().map(|t| t.id))
+                .flat_map(|e| e.job.table_ids())
                 .collect();
             let leaving: BTreeSet<&JobId> = jobs.iter().collect();
             let mut domains: BTreeSet<DomainId> =

@@ -26,9 +26,9 @@ pub use connectors::iceberg::sink::{FIRST_SINK, REPEATED_COLUMNS};
 pub use connectors::webhook::{is_signed_webhook, webhook_rows};
 pub use connectors::{
     changed_immutable_option, check_connection, check_sink_connection, check_sink_connector,
-    datagen, gives_rows_at_once, has_same_offsets, ignored_options, is_paused, kafka, nexmark,
-    offset_position, open, open_sink, preload, replay_records, starts_at_subscription,
-    subscriptions, validate, validate_sink,
+    datagen, gives_rows_at_once, has_same_offsets, has_same_target, ignored_options, is_paused,
+    kafka, nexmark, offset_position, open, open_sink, preload, replay_records,
+    starts_at_subscription, subscriptions, validate, validate_sink,
 };
 pub use eddyline_formats::ColumnDefaults;
 pub use eddyline_formats::convert::DefaultValues;

@@ -8,7 +8,7 @@ use eddyline_env::clock;
 use eddyline_protocol::cdc::CdcTablePhase;
 use eddyline_protocol::fault::RelationFault;
 use eddyline_protocol::{Catalog, ConnectorSpec, FragmentHead, Relation};
-use eddyline_serving::CancelToken;
+use eddyline_serving::{CancelToken, ReadFreshness};
 use eddyline_session::connectors::AuthorizedConnector;
 use eddyline_session::frontend::Frontend;
 use eddyline_session::outcome::Notice;
@@ -19,7 +19,7 @@ use eddyline_store::{ScanOptions, StoreSnapshot};
 use eddyline_system::SourceRow;
 use eddyline_system::cdc::{cdc_source_row, table_status};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -182,10 +182,11 @@ pub(crate) fn is_starting(
         CdcTablePhase::Stale => Err(stopped(table.message.unwrap_or_default())),
         CdcTablePhase::Snapshot => Ok(true),
         // Queries warn until the reader has cleared the fault.
-        CdcTablePhase::Streaming => Ok(matches!(
-            catalog.faults.get(&relation.id),
-            Some(RelationFault::Copying | RelationFault::Stale)
-        )),
+        CdcTablePhase::Streaming => Ok(catalog.hold_of(relation.id).is_some()
+            || matches!(
+                catalog.faults.get(&relation.id),
+                Some(RelationFault::Copying | RelationFault::Stale)
+            )),
     }
 }
 
@@ -343,4 +344,17 @@ pub(crate) async fn committed_offsets(
         offsets.extend(texts(0).zip(texts(1)));
     }
     Ok(offsets)
+}
+
+/// Whether a relation has rows in `eddy_catalog.errors`, as of its last commit.
+pub(crate) async fn has_error_records(frontend: &Frontend, id: ObjectId) -> Result<bool> {
+    let point = frontend.serving().pin(&[], ReadFreshness::Committed)?;
+    let job = point.catalog().jobs.get(&id.into());
+    let Some(errors) = job.and_then(|job| job.graph.table(job.graph.errors_table)) else {
+        return Ok(false);
+    };
+    let mut snapshot = point.snapshot().clone();
+    snapshot.register(errors);
+    let rows = snapshot.scan(errors.id, snapshot.committed(errors.id), ScanOptions::default());
+    rows.try_any(|rows| async move { rows.num_rows() > 0 }).await
 }

@@ -1,7 +1,7 @@
 //! The node's services for a CDC reader: durable offsets, schema changes, and blocking reads of a
 //! partly applied transaction.
 
-use crate::capture::committed_offsets;
+use crate::capture::{committed_offsets, has_error_records};
 use arrow::array::BinaryArray;
 use eddyline_connect::cdc::{CdcHost, TableMigration};
 use eddyline_connect::{Offsets, SourceCheckpoints};
@@ -9,14 +9,13 @@ use eddyline_env::spawn;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::cdc::REJECTED_VALUE_MARK;
 use eddyline_protocol::fault::RelationFault;
+use eddyline_protocol::hold::HoldReason;
 use eddyline_protocol::{FragmentHead, Relation};
 use eddyline_raft_meta::MetaRequest;
 use eddyline_serving::ReadFreshness;
 use eddyline_session::client::{ClientProtocol, SessionOptions};
 use eddyline_session::frontend::Frontend;
-use eddyline_store::ScanOptions;
 use eddyline_types::{Error, ObjectId, Result};
-use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -134,23 +133,7 @@ impl CdcHost for FrontendCdcHost {
     }
 
     fn has_error_records(&self, table: ObjectId) -> BoxFuture<'_, Result<bool>> {
-        Box::pin(async move {
-            let point = self.frontend().await?.serving().pin(&[], ReadFreshness::Committed)?;
-            let Some(errors) = point
-                .catalog()
-                .jobs
-                .get(&table.into())
-                .and_then(|job| job.graph.table(job.graph.errors_table))
-            else {
-                return Ok(false);
-            };
-            let mut snapshot = point.snapshot().clone();
-            snapshot.register(errors);
-            snapshot
-                .scan(errors.id, snapshot.committed(errors.id), ScanOptions::default())
-                .try_any(|rows| async move { rows.num_rows() > 0 })
-                .await
-        })
+        Box::pin(async move { has_error_records(&self.frontend().await?, table).await })
     }
 
     fn set_faults(
@@ -163,6 +146,13 @@ impl CdcHost for FrontendCdcHost {
                 .coordinator()
                 .change_catalog(CatalogChange::SetFaults(faults))
                 .await
+        })
+    }
+
+    fn set_holds(&self, holds: Vec<(ObjectId, Option<HoldReason>)>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let frontend = self.frontend().await?;
+            frontend.coordinator().change_catalog(CatalogChange::SetHolds(holds)).await
         })
     }
 

@@ -100,7 +100,7 @@ async fn salvage(
 ) -> Result<bool> {
     let store = session.frontend.serving().store().clone();
     let job = catalog.jobs.get(&relation.id.into());
-    let tables = Vec::from_iter(job.iter().flat_map(|job| &job.graph.tables).map(|table| table.id));
+    let tables = Vec::from_iter(job.iter().flat_map(|job| job.table_ids()));
     let damage = |version: &StoreVersion| {
         tables.iter().find_map(|table| version.damage_of(*table).next()).cloned()
     };

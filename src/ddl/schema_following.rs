@@ -84,8 +84,8 @@ pub async fn add_sink_columns(frontend: &Frontend, sink: ObjectId) -> Result<()>
     .await
 }
 
-/// Converts the rows of the copy if all values convert and no key changes. Otherwise a rewritten
-/// table gets its rows from the source.
+/// Converts the rows of the copy if the new types have their values, and a new key is unique in
+/// them. Otherwise a rewritten table gets its rows from the source.
 pub(crate) async fn migrate(
     session: &mut Session,
     table: &Relation,
@@ -120,9 +120,9 @@ pub(crate) async fn migrate(
         .notices);
     }
     let mut conversion = migration.conversion.as_ref().filter(|_| !session.transaction.is_open());
-    if let Some(planned) = conversion {
+    if let Some(obstacle) = conversion.and_then(|planned| planned.obstacle.as_ref()) {
         let has_obstacle = async {
-            Box::pin(run_text(session, &planned.obstacles, cancel))
+            Box::pin(run_text(session, obstacle, cancel))
                 .await?
                 .rows
                 .try_any(|rows| async move { rows.num_rows() > 0 })
@@ -148,8 +148,7 @@ pub(crate) async fn migrate(
     }
     let bound = bound?;
     let BoundStatement::Ddl(statement) = bound.as_ref() else { return Ok(Vec::new()) };
-    let statement =
-        DdlStatement { resends_upserts: conversion.is_some(), ..DdlStatement::clone(statement) };
+    let statement = DdlStatement { resends_upserts: true, ..DdlStatement::clone(statement) };
     Ok(Box::pin(steps::run(session, &statement, &[], cancel)).await?.notices)
 }
 

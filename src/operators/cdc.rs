@@ -7,12 +7,14 @@
 use crate::state::write::StateTable;
 use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows};
 use arrow::array::{
-    ArrayRef, AsArray, BinaryArray, BooleanArray, Int64Array, RecordBatch, new_null_array,
+    Array, ArrayRef, AsArray, BinaryArray, BooleanArray, Int64Array, RecordBatch, new_null_array,
 };
 use arrow::datatypes::Int64Type;
 use eddyline_formats::changes::{ChangeDecoder, records};
 use eddyline_protocol::RowAction;
-use eddyline_protocol::cdc::{COMMIT_TIME, CdcEnvelope, REJECTED_VALUE_MARK, ROW_KEY};
+use eddyline_protocol::cdc::{
+    COMMIT_TIME, CdcEnvelope, IDENTITY_COLUMNS, REJECTED_VALUE_MARK, ROW_KEY,
+};
 use eddyline_protocol::plan::{CdcNode, INGESTED_AT};
 use eddyline_protocol::table::KeyColumn;
 use eddyline_protocol::{Barrier, TableDesc};
@@ -63,6 +65,8 @@ pub struct CdcOperator {
     marks: StateTable,
     /// Encodes the bytes that are hashed into a row's digest.
     identity: StateTable,
+    /// The same for each column that counts only where it is not NULL, with its position.
+    later: Vec<(usize, StateTable)>,
     /// For each stored column, its position among the decoded ones.
     decoded: Vec<Option<usize>>,
     /// The position of [`ROW_KEY`], in a table without a key.
@@ -92,14 +96,16 @@ impl CdcOperator {
         let decoded: Vec<Option<usize>> =
             table.schema.fields().iter().map(|field| position(field.name())).collect();
         let has_key = !node.spec.key.is_empty();
-        let key = if has_key {
-            table.key.clone()
-        } else {
-            (0..decoded.len())
-                .filter(|at| decoded[*at].is_some())
-                .map(KeyColumn::ascending)
-                .collect()
+        let first_later = node.spec.options.get(IDENTITY_COLUMNS).and_then(|at| at.parse().ok());
+        let (first, later): (Vec<_>, Vec<_>) = (0..decoded.len())
+            .filter(|at| !has_key && decoded[*at].is_some())
+            .partition(|at| first_later.is_none_or(|first: usize| *at < first));
+        let key = match has_key {
+            true => table.key.clone(),
+            false => first.into_iter().map(KeyColumn::ascending).collect(),
         };
+        let encoder = |key| StateTable::new(TableDesc { key, distribution: 0, ..table.clone() });
+        let later = later.into_iter().map(|at| Ok((at, encoder(vec![KeyColumn::ascending(at)])?)));
         Ok(CdcOperator {
             decoder: ChangeDecoder::new(
                 &node.spec,
@@ -109,7 +115,8 @@ impl CdcOperator {
                     .map(|column| table.schema.index_of(&column.name))
                     .collect::<Result<_, _>>()?,
             ),
-            identity: StateTable::new(TableDesc { key, distribution: 0, ..table.clone() })?,
+            identity: encoder(key)?,
+            later: later.collect::<Result<_>>()?,
             row_key: if has_key { None } else { Some(table.schema.index_of(ROW_KEY)?) },
             table: StateTable::new(table)?,
             marks: StateTable::new(marks)?,
@@ -126,7 +133,18 @@ impl CdcOperator {
 
     fn digests(&self, rows: &RecordBatch) -> Result<Vec<RowDigest>> {
         let keys = self.identity.keys(rows.columns(), rows.num_rows())?;
-        Ok(keys.iter().map(|key| xxh3_128(key.unwrap_or_default()).to_be_bytes()).collect())
+        let mut digests =
+            Vec::from_iter(keys.iter().map(|key| xxh3_128(key.unwrap_or_default()).to_be_bytes()));
+        for (at, encoder) in &self.later {
+            let values = encoder.keys(rows.columns(), rows.num_rows())?;
+            for (row, digest) in digests.iter_mut().enumerate() {
+                if rows.column(*at).is_valid(row) {
+                    let parts = [&digest[..], &(*at as u64).to_be_bytes(), values.value(row)];
+                    *digest = xxh3_128(&parts.concat()).to_be_bytes();
+                }
+            }
+        }
+        Ok(digests)
     }
 
     fn mark(&self, digest: &RowDigest) -> SnapshotMark {

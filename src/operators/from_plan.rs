@@ -287,9 +287,9 @@ pub fn head_operator(
             let upstream = spec.upstream.cloned().ok_or_else(|| {
                 Error::internal(format!("the joined table {} is not known", join.table))
             })?;
-            Some(Box::new(TemporalJoin::new(join, upstream, &fragment.head_schema, &|id| {
-                spec.table(id)
-            })?))
+            let join =
+                TemporalJoin::new(join, upstream, &fragment.head_schema, &|id| spec.table(id))?;
+            Some(SpillingOperator::wrap(fragment.head_id, Box::new(join)))
         }
         FragmentHead::IndexJoin(join) => {
             let tables = |id| spec.table(id);

@@ -3,9 +3,8 @@
 //! Reading order: [`operator`] (the contract), [`from_plan`] (from plan to operator), [`linear`]
 //! (filter, project, row id, blackhole), [`expand`] (several rows of one), [`agg`], [`join`],
 //! [`ordered`], [`recursion`], [`materialize`], [`sink`], [`backfill`], [`time`], [`models`],
-//! [`external`], [`functions`]; around them [`spilling`] (epochs larger than memory); below them
-//! [`state`] (hash tables, row arenas, table writes) and
-//! [`row_errors`].
+//! [`external`], [`functions`]; around them [`spilling`] (epochs larger than memory) and [`hold`];
+//! below them [`state`] (hash tables, row arenas, table writes) and [`row_errors`].
 
 pub mod agg;
 mod arrivals;
@@ -17,6 +16,7 @@ pub mod external;
 pub mod equality;
 pub mod from_plan;
 pub mod functions;
+pub mod hold;
 pub mod join;
 pub mod linear;
 pub mod materialize;

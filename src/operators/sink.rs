@@ -37,6 +37,10 @@ const TRUNCATION_PAUSE_MICROS: u64 = 250_000;
 /// Positions whose event times are kept while the target is behind.
 const MAX_EVENT_TIMES: usize = 1024;
 
+/// The weight of a row that says only that the target may have its key, from a predecessor. The key
+/// is deleted unless the same epoch puts it. Real weights are far smaller, so sums stay apart.
+pub const INHERITED_KEY: i64 = -(1 << 32);
+
 /// The event time of each column that has a watermark.
 pub type EventTimes = Vec<(usize, i64)>;
 
@@ -247,6 +251,12 @@ impl SinkLogWriter {
     fn append_net(&mut self, net: &ConsolidatedChunk, cx: &mut OpContext) -> Result<()> {
         let (mut picks, mut changes) = (Vec::new(), Vec::new());
         for group in net.order.chunk_by(|_, next| next.repeats) {
+            if group.iter().any(|row| row.weight < INHERITED_KEY / 2) {
+                let put = group.iter().find(|row| row.weight.rem_euclid(INHERITED_KEY) == 1);
+                picks.push(put.unwrap_or(&group[0]).row);
+                changes.push(if put.is_some() { change::PUT } else { change::DELETE });
+                continue;
+            }
             let (new, old): (Vec<&ConsolidatedRow>, Vec<&ConsolidatedRow>) =
                 group.iter().partition(|l| l.weight > 0);
             if self.mode == SinkMode::Puts {

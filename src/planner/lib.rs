@@ -19,5 +19,5 @@ pub use ddl::deploy;
 pub use ddl::index::plan_index;
 pub use ddl::replace::catalog_without;
 pub use statements::{bind, rebind};
-pub use stream::rewire;
 pub use stream::table::replan_table;
+pub use stream::{rewire, widening};

@@ -23,6 +23,13 @@ pub struct JobOptions {
         serialize_with = "crate::codec::added_in::<27, _, _>"
     )]
     pub may_lag: Option<bool>,
+    /// While it is staged, its inputs lack changes of its own transaction; see
+    /// [`crate::hold::Handover`].
+    #[serde(
+        deserialize_with = "crate::codec::since::<27, _, _>",
+        serialize_with = "crate::codec::added_in::<27, _, _>"
+    )]
+    pub is_held_until_commit: bool,
 }
 
 /// The progress of a job's shards.

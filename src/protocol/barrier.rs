@@ -56,6 +56,13 @@ pub struct Barrier {
     pub kind: BarrierKind,
     /// Change of the graph, if any.
     pub mutation: Option<Arc<BarrierMutation>>,
+    /// The jobs that [hold](crate::hold) their input after this barrier. The others release theirs
+    /// before it.
+    #[serde(
+        deserialize_with = "crate::codec::since::<27, _, _>",
+        serialize_with = "crate::codec::added_in::<27, _, _>"
+    )]
+    pub held: Vec<JobId>,
 }
 
 impl Barrier {

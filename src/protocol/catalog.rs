@@ -369,6 +369,12 @@ pub struct Catalog {
         serialize_with = "crate::codec::added_in::<27, _, _>"
     )]
     pub resource_groups: crate::resource_group::ResourceGroups,
+    /// By captured table.
+    #[serde(
+        deserialize_with = "crate::codec::since::<27, _, _>",
+        serialize_with = "crate::codec::added_in::<27, _, _>"
+    )]
+    pub holds: BTreeMap<ObjectId, crate::hold::TableHold>,
 }
 
 impl Catalog {

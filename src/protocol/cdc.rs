@@ -31,6 +31,9 @@ pub const REWRITE_OF: &str = "rewrite.of";
 /// Its option that says whether that rewrite converted the rows. Otherwise a snapshot fills the
 /// table before the swap.
 pub const REWRITE_CONVERTED: &str = "rewrite.converted";
+/// Its option with the position from which a NULL is no part of a row's identity, if it has no key.
+/// Adding a column thus leaves the identities as they are.
+pub const IDENTITY_COLUMNS: &str = "identity.columns";
 /// Its option that makes it an append-only table of change events.
 pub const EVENTS: &str = "events";
 /// Its option with the column of `INCLUDE TIMESTAMP`.

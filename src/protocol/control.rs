@@ -79,6 +79,11 @@ pub struct BuildJob {
     /// To be processed right after the first barrier.
     #[serde(deserialize_with = "crate::codec::since::<19, _, _>")]
     pub differences: Vec<crate::replacement::InputDifference>,
+    #[serde(
+        deserialize_with = "crate::codec::since::<27, _, _>",
+        serialize_with = "crate::codec::added_in::<27, _, _>"
+    )]
+    pub inherited: crate::inheritance::InheritedState,
 }
 
 /// An event that the executor reports to meta.

@@ -3,7 +3,8 @@
 
 use crate::catalog::BoundInput;
 use crate::cdc::AUTO_SCHEMA_CHANGE;
-use crate::{Catalog, FragmentHead, Relation};
+use crate::plan::EdgeFrom;
+use crate::{Catalog, Edge, FragmentHead, Relation};
 use eddyline_types::{ObjectId, SqlState};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -37,16 +38,34 @@ pub enum RebuildReason {
     WrongClock,
 }
 
+impl BoundInput {
+    /// The columns whose names belong to other columns by now.
+    pub fn displaced_in<'a>(
+        &'a self,
+        now: &'a Relation,
+    ) -> impl Iterator<Item = &'a (String, usize)> {
+        self.columns.iter().filter(|(name, at)| {
+            now.columns.get(*at).is_some_and(|column| !column.hidden && column.name != *name)
+                && now.position_of(name).is_some()
+        })
+    }
+}
+
 impl Catalog {
+    /// A hold begins before the table's reader publishes its fault.
+    pub fn fault_of(&self, id: ObjectId) -> Option<&RelationFault> {
+        self.faults.get(&id).or_else(|| self.hold_of(id).map(|_| &RelationFault::Copying))
+    }
+
     /// Describes the faults of some relations, and of those that they get their rows from.
     pub fn upstream_faults(&self, relations: &[ObjectId]) -> Vec<String> {
-        if self.faults.is_empty() && self.lagging.is_empty() {
+        if self.faults.is_empty() && self.lagging.is_empty() && self.holds.is_empty() {
             return Vec::new();
         }
         let upstream = self.with_inputs(relations);
         let describe = |id: &ObjectId| {
             let table = self.relations.get(id)?;
-            let problem = match self.faults.get(id)? {
+            let problem = match self.fault_of(*id)? {
                 RelationFault::Copying => "is being copied from its source".to_owned(),
                 RelationFault::Stale => "is stale".to_owned(),
                 RelationFault::Degraded => "lacks values that it cannot hold".to_owned(),
@@ -79,6 +98,42 @@ impl Catalog {
         };
         let lags = relations.iter().filter_map(|id| self.describe_lag(*id));
         upstream.iter().filter_map(describe).chain(lags.collect::<BTreeSet<_>>()).collect()
+    }
+
+    /// Whether a relation's job takes a column from a table.
+    pub fn runs_over(&self, reader: ObjectId, table: ObjectId, position: usize) -> bool {
+        let Some(graph) = self.jobs.get(&reader.into()).map(|job| &job.graph) else { return false };
+        let output = self.jobs.get(&table.into()).and_then(|job| job.graph.output);
+        let scans = |head: &FragmentHead| matches!(head, FragmentHead::Backfill { upstream, columns, .. } if *upstream == table && columns.contains(&position));
+        // A backfill's edge carries all columns; its head lists those that it uses.
+        let is_backfill = |edge: &Edge| {
+            let mut heads = graph.fragments.iter().filter(|of| of.id == edge.to);
+            heads.any(|of| matches!(of.head, FragmentHead::Backfill { .. }))
+        };
+        let takes = |edge: &Edge| {
+            Some(edge.from) == output.map(EdgeFrom::Fragment)
+                && edge.columns.contains(&position)
+                && !is_backfill(edge)
+        };
+        graph.edges.iter().any(takes) || graph.fragments.iter().any(|of| scans(&of.head))
+    }
+
+    /// Describes a column of a captured table that a relation reads under a name which another
+    /// column has taken since. Its query's text then means something else than its plan.
+    pub fn displaced_column(&self, reader: &Relation) -> Option<String> {
+        let inputs = reader.depends_on.iter().filter_map(|id| self.relations.get(id));
+        let views = inputs.filter(|input| !input.has_job()).map(AsRef::as_ref);
+        let bound = views.chain([reader]).flat_map(|of| &of.inputs);
+        bound.into_iter().find_map(|input| {
+            let table = self.relations.get(&input.id).filter(|of| of.cdc_source().is_some())?;
+            let (name, at) = input.displaced_in(table).find(|(_, at)| {
+                !reader.has_job() || self.runs_over(reader.id, table.id, *at)
+            })?;
+            Some(format!(
+                "column \"{name}\" of table \"{}\" was renamed to \"{}\", and another column has its name",
+                table.name, table.columns[*at].name
+            ))
+        })
     }
 
     /// An index stands for its view.

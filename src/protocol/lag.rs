@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const MAY_LAG: &str = "may_lag";
 
 /// A view that has missed older changes fails, and its inputs no longer retain them.
-const MAX_LAG_MS: u64 = 24 * 3600 * 1000;
+pub(crate) const MAX_LAG_MS: u64 = 24 * 3600 * 1000;
 
 /// An entry of [`Catalog::lagging`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -170,6 +170,7 @@ impl Catalog {
                 is_partitioned: true,
                 is_divisible: true,
                 missed: Some(MissedCommits { after, upto, is_attached }),
+                rehashed: None,
             })
         });
         differences.collect()

@@ -29,6 +29,8 @@ pub mod fault;
 pub mod fence;
 pub mod frontier;
 pub mod function;
+pub mod hold;
+pub mod inheritance;
 pub mod initial_default;
 pub mod lag;
 mod lost_state;

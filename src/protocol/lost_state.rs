@@ -17,6 +17,10 @@ pub enum LostState {
     SinkPosition,
     /// The changes of a subscription.
     RetainedChanges,
+    /// The results for windows whose rows have since left their input.
+    ClosedWindows,
+    /// That of the operator of this name, which does not say whether it can be computed again.
+    Operator(&'static str),
     /// The rows of a table.
     Rows,
     /// What a step of a table's migration says that it loses.
@@ -30,6 +34,8 @@ impl fmt::Display for LostState {
             Self::ExpiredRows(name) => {
                 return write!(f, "the rows that have expired from \"{name}\"");
             }
+            Self::Operator(name) => return write!(f, "the state of its {name} operator"),
+            Self::ClosedWindows => "the windows that it has closed",
             Self::LookedUpValues => "the values that its temporal join has looked up",
             Self::RepeatedLookups => "the results of its temporal join for rows that change",
             Self::ChatAnswers => "the answers of its chat model",

@@ -140,6 +140,12 @@ pub struct InputDifference {
         serialize_with = "crate::codec::added_in::<27, _, _>"
     )]
     pub missed: Option<crate::lag::MissedCommits>,
+    /// If the distribution key is widened, its columns. A row then has another vnode on each side.
+    #[serde(
+        deserialize_with = "crate::codec::since::<27, _, _>",
+        serialize_with = "crate::codec::added_in::<27, _, _>"
+    )]
+    pub rehashed: Option<Vec<usize>>,
 }
 
 impl FragmentGraph {
@@ -224,6 +230,8 @@ impl Catalog {
                 AcceptedChanges::All
             };
             let placed = old_table.distribution_among(read);
+            let is_same_key = placed == new_table.distribution_among(now_read);
+            let is_widened = old_table.distribution_types() != new_table.distribution_types();
             Some(InputDifference {
                 fragment: fragment.id,
                 sides: [
@@ -233,10 +241,10 @@ impl Catalog {
                 accepted,
                 // Otherwise equal rows may be in different vnodes, and would be retracted and
                 // inserted again.
-                is_partitioned: accepted == AcceptedChanges::All
-                    || placed.is_some() && placed == new_table.distribution_among(now_read),
-                is_divisible: placed.is_none() || placed == new_table.distribution_among(now_read),
+                is_partitioned: accepted == AcceptedChanges::All || placed.is_some() && is_same_key,
+                is_divisible: placed.is_none() || is_same_key,
                 missed: None,
+                rehashed: placed.filter(|_| is_same_key && is_widened),
             })
         };
         job.graph.fragments.iter().filter_map(difference).collect()

@@ -71,7 +71,12 @@ impl Catalog {
             .map(|(of, _)| (*of, FEED_RETENTION_MS));
         let mut kept: BTreeMap<TableId, Epoch> = BTreeMap::new();
         for (of, retention_ms) in subscriptions.chain(followed) {
-            let oldest = self.epoch_at(now_ms.saturating_sub(retention_ms));
+            let mut oldest = self.epoch_at(now_ms.saturating_sub(retention_ms));
+            // A feed crosses a gap in one step.
+            if let Some(gap) = self.feed_gaps(of).iter().find(|gap| gap.contains(&oldest)) {
+                let limit = self.epoch_at(now_ms.saturating_sub(crate::lag::MAX_LAG_MS));
+                oldest = gap.start.max(limit).min(oldest);
+            }
             let replaced = std::iter::successors(self.predecessor(of), |later| {
                 self.predecessor(later.relation.id)
             });

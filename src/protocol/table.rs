@@ -1,7 +1,7 @@
 //! State tables: a sorted, vnode-partitioned table of one operator or one view.
 
 use arrow::array::{BinaryArray, BooleanArray, RecordBatch};
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{DataType, SchemaRef};
 use eddyline_types::{JobId, KeyField, Result, TableId, TableKeyCodec};
 use serde::{Deserialize, Serialize};
 
@@ -74,6 +74,12 @@ impl TableDesc {
             .iter()
             .map(|key| columns.iter().position(|column| *column == key.column))
             .collect()
+    }
+
+    /// A row keeps its vnode in a table that has the same ones.
+    pub fn distribution_types(&self) -> Vec<&DataType> {
+        let key = &self.key[..self.distribution];
+        key.iter().map(|key| self.schema.field(key.column).data_type()).collect()
     }
 
     /// Positions of the key columns.

@@ -135,6 +135,12 @@ pub struct NewRelation {
     pub staging: Option<StagingOwner>,
     #[serde(deserialize_with = "eddyline_protocol::codec::since::<19, _, _>")]
     pub options: eddyline_protocol::backfill::JobOptions,
+    /// The IDs after those of its tables that are reserved for its readers' converted state.
+    #[serde(
+        deserialize_with = "eddyline_protocol::codec::since::<27, _, _>",
+        serialize_with = "eddyline_protocol::codec::added_in::<27, _, _>"
+    )]
+    pub spare_tables: u32,
 }
 
 impl NewRelation {
@@ -147,6 +153,7 @@ impl NewRelation {
             sequences: Vec::new(),
             staging: None,
             options: Default::default(),
+            spare_tables: 0,
         }
     }
 }

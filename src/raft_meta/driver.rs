@@ -314,8 +314,8 @@ impl CoordinatorDriver {
     }
 
     fn build(&mut self, node: NodeId, target: BuildTarget, build: BuildRequest) {
-        for table in build.jobs.iter().flat_map(|j| &j.job.graph.tables) {
-            self.store.register(table);
+        for table in build.jobs.iter().flat_map(|j| j.job.tables()) {
+            self.store.register(&table);
         }
         // The coordinator learns of a lost node first, and then sends it nothing.
         let Some(executor) = self.executors.get(&node).cloned() else { return };

@@ -28,6 +28,8 @@ pub(crate) enum Rule {
     ConnectorPlans,
     /// A new relation is rejected if an input has lost a column since it was planned.
     DroppedColumns,
+    /// A new captured table holds its readers.
+    Holds,
 }
 
 impl Rule {
@@ -39,7 +41,7 @@ impl Rule {
             Rule::OnlineChanges => 19,
             Rule::JsonAsText => 21,
             Rule::ConnectorPlans => 26,
-            Rule::DroppedColumns => 27,
+            Rule::DroppedColumns | Rule::Holds => 27,
         }
     }
 

@@ -18,6 +18,7 @@ mod databases;
 mod driver;
 pub mod epochs;
 mod history;
+mod holds;
 mod lag;
 mod lock;
 pub mod meta;

@@ -119,6 +119,9 @@ impl MetaState {
             C::Advisory(change) => self.change_advisory_locks(change),
             C::Store(change) => Ok(self.change_store(change)),
             C::Spend(spend) => self.spend(spend),
+            C::SetHolds(holds) => Ok(self.set_holds(holds)),
+            // The commit gate acts on it.
+            C::Handover(_) => Ok(ChangeOutcome::Done),
             C::Lag(change) => self.change_lag(change),
             C::Group(change) => self.change_group(change),
             C::SetFaults(faults) => self.set_faults(faults),

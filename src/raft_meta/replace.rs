@@ -42,13 +42,28 @@ impl MetaState {
             .into_iter()
             .zip(new.spec())
             .for_each(|(known, new)| known.columns.clone_from(&new.columns));
-        let Relation { columns, depends_on, inputs, body, .. } = new.clone();
+        let Relation { columns, depends_on, inputs, body, table, .. } = new.clone();
+        let is_converted = relation.table != table;
         if let RelationBody::Index(_) = body {
             relation.body = body;
         }
         catalog
             .relations
-            .insert(new.id, Arc::new(Relation { columns, depends_on, inputs, ..relation }));
+            .insert(new.id, Arc::new(Relation { columns, depends_on, inputs, table, ..relation }));
+        let tables = graphs.into_iter().flat_map(|[from, to]| from.tables.iter().zip(&to.tables));
+        let dropped =
+            Vec::from_iter(tables.filter(|(from, to)| from.id != to.id).map(|(from, _)| from.id));
+        if !dropped.is_empty() {
+            self.change_version(&VersionDelta { dropped, ..VersionDelta::default() });
+        }
+        if is_converted {
+            // The conversion is no change, and the history before it is gone.
+            let catalog = Arc::make_mut(&mut self.catalog);
+            let earlier = catalog.replaced.values_mut().filter(|old| old.successor == new.id);
+            earlier.for_each(|old| Arc::make_mut(old).continues_feed = false);
+            let catalog = self.catalog.clone();
+            catalog.dependents(new.id).for_each(|reader| self.restart_subscription(reader.id));
+        }
         Ok(ChangeOutcome::Done)
     }
 

@@ -11,6 +11,7 @@ use crate::command::{
 use crate::store_record::StoreRecord;
 use eddyline_protocol::advisory::AdvisoryLocks;
 use eddyline_protocol::backfill::FailedJob;
+use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::model_cap::ModelUsage;
 use eddyline_protocol::node::{NodeInfo, NodeRole};
 use eddyline_protocol::persistent::PersistentMap;
@@ -371,7 +372,7 @@ impl MetaState {
             if let Some(table) = &mut relation.table {
                 table.0 += first_table - 1;
             }
-            self.next = next;
+            self.next = NextIds { table: next.table + new.spare_tables, ..next };
             job = Some(Job {
                 id: id.into(),
                 status: JobStatus::Creating,
@@ -409,6 +410,7 @@ impl MetaState {
             crate::objects::refresh_source_options(catalog, id);
         }
         self.start_subscription(id);
+        self.hold_new_table(id);
         Ok(ChangeOutcome::Created(id))
     }
 
@@ -510,6 +512,7 @@ impl MetaState {
         catalog.failed_jobs.extend(failures);
         catalog.staged.retain(|id, _| !ids.contains(id));
         catalog.followed.retain(|relation, _| !ids.contains(relation));
+        catalog.holds.retain(|table, _| !ids.contains(table));
         catalog.faults.retain(|relation, _| !ids.contains(relation));
         catalog.lagging.retain(|job, _| !ids.contains(&ObjectId::from(*job)));
         catalog.incomplete.retain(|source| !ids.contains(source));
@@ -518,7 +521,7 @@ impl MetaState {
         for id in &ids {
             catalog.relations.remove(id);
             if let Some(job) = catalog.jobs.remove(&JobId::from(*id)) {
-                tables.extend(job.graph.tables.iter().map(|t| t.id));
+                tables.extend(job.table_ids());
             }
         }
         catalog.remove_orphaned_acls();
@@ -545,10 +548,15 @@ impl MetaState {
     fn commit_epoch(&mut self, commit: &EpochCommit) -> Result<ChangeOutcome, ChangeRejection> {
         self.check_fence(&commit.delta)?;
         // Commands of the first release do not name their jobs.
-        let live = match commit.generations.as_slice() {
+        let mut live = match commit.generations.as_slice() {
             [] => tables_of(self.catalog.jobs.values()),
             jobs => tables_of(jobs.iter().filter_map(|(job, _)| self.catalog.jobs.get(job))),
         };
+        for change in &commit.changes {
+            if let CatalogChange::Rewire { graphs: Some([_, new]), .. } = change {
+                live.extend(new.tables.iter().map(|converted| converted.id));
+            }
+        }
         let mut delta = commit.delta.clone();
         // Jobs may have been dropped while their last checkpoint was on its way.
         delta.committed.retain(|(table, _)| live.contains(table));
@@ -557,7 +565,7 @@ impl MetaState {
             .added
             .iter()
             .flat_map(|(_, sst)| sst.tables.iter().map(|t| t.table))
-            .filter(|table| !live.contains(table) && self.catalog.table(*table).is_none())
+            .filter(|table| !live.contains(table) && !self.catalog.has_table(*table))
             .collect::<BTreeSet<_>>()
             .into_iter()
             .collect();
@@ -639,7 +647,7 @@ impl MetaState {
 }
 
 fn tables_of<'j>(jobs: impl Iterator<Item = &'j Arc<Job>>) -> BTreeSet<TableId> {
-    jobs.flat_map(|job| &job.graph.tables).map(|table| table.id).collect()
+    jobs.flat_map(|job| job.table_ids()).collect()
 }
 
 fn dependents_rejection(relation: &Relation, dependents: &[&Arc<Relation>]) -> ChangeRejection {

@@ -51,7 +51,7 @@ impl MetaState {
 
     fn salvage(&mut self, relation: ObjectId) {
         let Some(job) = self.catalog.jobs.get(&relation.into()) else { return };
-        Arc::make_mut(&mut self.version).salvage(job.graph.tables.iter().map(|table| table.id));
+        Arc::make_mut(&mut self.version).salvage(job.table_ids());
         let dependents = self.catalog.with_dependents([relation]);
         self.require_rebuild(&dependents, RebuildReason::SalvagedInput);
     }

@@ -224,6 +224,7 @@ impl MetaState {
                 }
             }
             self.restart_subscription(*new);
+            self.pass_on_hold(*old, *new);
             if Rule::OnlineChanges.holds(&self.catalog) {
                 self.record_swap(*old, *new);
                 let relation = self.published(*new)?;

@@ -18,7 +18,7 @@ use eddyline_protocol::{ColumnDef, Relation, TableDesc};
 use eddyline_store::{
     KeyWindow, PrefixRows, ScanCondition, ScanOptions, StoreSnapshot, WindowLimit, WindowPage,
 };
-use eddyline_types::{Epoch, Error, ObjectId, Result};
+use eddyline_types::{Epoch, Error, ErrorKind, ObjectId, Result, SqlState};
 use futures::stream::{BoxStream, StreamExt};
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -82,6 +82,17 @@ impl RelationReader {
         changes.iter_mut().try_for_each(|changes| TableWriteSet::fit(changes, &relation))?;
         let mut snapshot = point.holding(id).snapshot().clone();
         snapshot.register(&desc);
+        // A job's tables are committed together, unless one is newer than the snapshot.
+        let job = point.catalog().jobs.get(&id.into());
+        if snapshot.committed(desc.id) == Epoch::ZERO
+            && job.is_some_and(|job| snapshot.committed(job.graph.errors_table) > Epoch::ZERO)
+        {
+            let message = format!(
+                "could not serialize access: the columns of \"{}\" were widened concurrently",
+                relation.name
+            );
+            return Err(Error::new(ErrorKind::Conflict, SqlState::SERIALIZATION_FAILURE, message));
+        }
         if let Some(spilled) = changes.as_ref().and_then(|changes| changes.spilled.as_ref()) {
             snapshot.set_overlay(spilled.rows.clone());
         }
@@ -124,6 +135,11 @@ impl RelationReader {
             conditions: Vec::new(),
             buffered_bytes: None,
         }
+    }
+
+    /// For reading the changes up to an epoch.
+    pub(crate) fn until(self, epoch: Epoch) -> Self {
+        RelationReader { epoch: self.epoch.min(epoch), ..self }
     }
 
     /// A reader of what a relation had at its last checkpoint at or before an epoch.

@@ -83,10 +83,10 @@ impl TableDifference {
         }
     }
 
-    /// Compares two tables at their last commits. The columns are the old table's, and nullable.
+    /// Compares two tables at their last commits. The columns are the new table's, and nullable.
     pub fn of_committed(snapshot: &StoreSnapshot, sides: &[TableProjection; 2]) -> Result<Self> {
-        let stored = snapshot.check(sides[0].table, Epoch::MAX)?;
-        let fields: Vec<_> = sides[0]
+        let stored = snapshot.check(sides[1].table, Epoch::MAX)?;
+        let fields: Vec<_> = sides[1]
             .columns
             .iter()
             .flatten()

@@ -389,7 +389,8 @@ fn state_tables(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
             *in_files.entry(table).or_default() += count;
         }
         for job in catalog.jobs.values() {
-            for table in &job.graph.tables {
+            let held = job.held_table().filter(|table| sizes.contains_key(&table.id));
+            for table in job.graph.tables.iter().chain(&held) {
                 let name = |i: usize| table.schema.field(i).name().as_str();
                 let key: Vec<&str> = table.key.iter().map(|k| name(k.column)).collect();
                 let all: Vec<&str> = (0..table.schema.fields().len()).map(name).collect();

@@ -251,13 +251,8 @@ fn stored_bytes(ctx: &SystemTableContext, relation: Option<i32>) -> Option<i64> 
     };
     let catalog = ctx.view.catalog();
     let relation = postgres::relation_of(&catalog, oid)?;
-    let tables: Vec<_> = catalog
-        .jobs
-        .get(&relation.id.into())
-        .iter()
-        .flat_map(|job| &job.graph.tables)
-        .map(|t| t.id)
-        .collect();
+    let tables: Vec<_> =
+        catalog.jobs.get(&relation.id.into()).iter().flat_map(|job| job.table_ids()).collect();
     let share = |file: &eddyline_protocol::SstInfo| {
         tables
             .iter()

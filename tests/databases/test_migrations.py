@@ -177,7 +177,7 @@ def test_a_view_finds_the_successor_of_a_column_that_was_renamed_away(postgres, 
     server.expect("SELECT * FROM total", [("2",)])
 
 
-def test_a_sink_is_rebuilt_only_if_it_keeps_its_keys(postgres, server):
+def test_a_rebuilt_sink_deletes_the_keys_that_it_loses(postgres, server):
     postgres.run(
         "CREATE TABLE t (id INT PRIMARY KEY, a INT, v NUMERIC(6,2), doc TEXT)",
         "INSERT INTO t VALUES (1, 1, 1, '[1,2]')",
@@ -196,7 +196,7 @@ def test_a_sink_is_rebuilt_only_if_it_keeps_its_keys(postgres, server):
         lambda: postgres.rows("SELECT * FROM target"), postgres.rows("SELECT * FROM t")
     )
     postgres.run(retype(postgres, "a", "NUMERIC"))
-    server.status("t", "stale", "sink s")
+    until(lambda: postgres.rows("SELECT * FROM target"), [])
 
 
 def quarantine_sink(postgres, server):
@@ -254,7 +254,9 @@ def test_what_cannot_be_followed_is_stale_and_its_remedy_works(database, server)
         "CREATE TABLE fixed (id INT PRIMARY KEY, v NUMERIC(10,2)) FROM shop TABLE 't'",
     )
     server.capture("t")
-    server.run("CREATE MATERIALIZED VIEW versions AS SELECT * FROM history(t)")
+    server.run(
+        "CREATE MATERIALIZED VIEW versions AS SELECT id, v::text FROM history(t)"
+    )
     database.run(retype(database, "v", "NUMERIC(12,4)"), "UPDATE t SET v = 1.0049")
     server.status("fixed", "stale", "RESNAPSHOT")
     server.status("t", "stale", "allow_state_loss")

@@ -384,3 +384,28 @@ def test_events_stop_where_their_columns_are_unknown(family, server):
     server.run("ALTER TABLE events RESNAPSHOT", "WAIT")
     family.run("INSERT INTO t VALUES (2, 'b', 'c')")
     server.expect("SELECT after FROM events", [('{"b": "b", "c": "c", "id": 2}',)])
+
+
+def test_settings_of_the_server_and_of_its_clients_hide_no_change(server):
+    mysql = MySql()
+    mysql.use("shop")
+    mysql.run(
+        "CREATE TABLE t (id INT PRIMARY KEY)",
+        "INSERT INTO t VALUES " + ", ".join(f"({n})" for n in range(200)),
+        "CREATE TABLE `café` (id INT PRIMARY KEY)",
+        "INSERT INTO `café` VALUES (1)",
+        "CREATE TABLE docs (k TEXT CHARACTER SET latin1, PRIMARY KEY (k(3000)))",
+        "INSERT INTO docs SELECT concat(repeat('x', 2000), 999 - id) FROM t",
+        "SET GLOBAL sql_select_limit = 3",
+    )
+    server.run(
+        mysql.source(),
+        "CREATE TABLE t (*) FROM shop TABLE 't'",
+        "CREATE TABLE cafe (*) FROM shop TABLE 'café'",
+        "CREATE TABLE docs (*) WITH (snapshot.batch_size = 20) FROM shop TABLE 'docs'",
+        "WAIT",
+    )
+    counts = "SELECT (SELECT count(*) FROM t), (SELECT count(*) FROM cafe), count(*) FROM docs"
+    server.expect(counts, [("200", "1", "200")])
+    mysql.run("--\tit's\nTRUNCATE t")
+    server.expect(counts, [("0", "1", "200")])

@@ -19,6 +19,7 @@ REMEDIES = {
     "incomplete": resnapshot,
     "quarantined": lambda world, _: world.run("RECOVER"),
     "needs_rebuild": lambda world, name: world.run(f"REPAIR MATERIALIZED VIEW {name}"),
+    "renamed_column": lambda world, _: world.apply(),
     "sink_stopped": lambda world, name: world.run(f"ALTER SINK {name} RESUME"),
     "sink_diverged": create_again,
 }

@@ -11,6 +11,7 @@ use crate::dml::DmlQueue;
 use crate::error_log::ErrorLog;
 use crate::external_calls::CallWorker;
 use crate::function_calls::FunctionCaller;
+use crate::inheritance::ShardInheritance;
 use crate::input::{ShardInput, SourceInput, SourceOpenParams};
 use crate::message::MailboxMessage;
 use crate::shard_registry::{ShardEntry, ShardRegistry};
@@ -20,14 +21,16 @@ use crate::state::StateReader;
 use crate::stats::{JobMetrics, ShardStats};
 use crate::task::{ShardIdentity, ShardTask, SourceActivity};
 use eddyline_ledger::OwnerName;
+use eddyline_operators::hold::{HeldRows, HoldingOperator};
 use eddyline_operators::models::vector_index;
-use eddyline_operators::{ShardSpec, SinkLogProgress, chain_operator, head_operator};
+use eddyline_operators::{Operator, ShardSpec, SinkLogProgress, chain_operator, head_operator};
 use eddyline_protocol::control::BuildJob;
+use eddyline_protocol::hold::HoldPoint;
 use eddyline_protocol::plan::OperatorKind;
 use eddyline_protocol::{
     ConnectorSpec, Fragment, FragmentGraph, FragmentHead, JobStatus, TableDesc,
 };
-use eddyline_types::{Error, JobId, Result, ShardId, TableId, vnode};
+use eddyline_types::{Error, JobId, OperatorId, Result, ShardId, TableId, vnode};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -46,6 +49,25 @@ pub(super) struct ShardSite<'a> {
     pub fragment: &'a Fragment,
     pub shard: ShardId,
     pub count: u32,
+}
+
+impl ShardSite<'_> {
+    /// For each hold point of the fragment.
+    fn held_rows(&self) -> Result<BTreeMap<OperatorId, HeldRows>> {
+        let ShardSite { plan, build, fragment, .. } = self;
+        let Some(table) = build.job.held_table() else { return Ok(BTreeMap::new()) };
+        let is_own = |point: &HoldPoint| {
+            point.operator == fragment.head_id
+                || fragment.chain.iter().any(|node| node.id == point.operator)
+        };
+        let rows = |point: HoldPoint| {
+            let keyed = point.table.and_then(|table| plan.upstream.get(&table));
+            let distribution = keyed.map_or(0, |table| table.distribution);
+            let rows = HeldRows::new(table.clone(), &point, distribution, build.state_epoch)?;
+            Ok((point.operator, rows))
+        };
+        build.job.graph.hold_points().into_iter().filter(is_own).map(rows).collect()
+    }
 }
 
 /// Named work that runs beside a shard, until the shard ends.
@@ -76,7 +98,7 @@ impl ShardRegistry {
         };
         self.admit_shard(build, plan.attempt, dml)?;
         let (inbox, messages) = mpsc::unbounded_channel();
-        let task = self.shard_task(site, messages, aligner, input, operators);
+        let task = self.shard_task(site, messages, aligner, input, operators)?;
         let stats = task.ctx.stats.clone();
         let is_cancelled = task.ctx.is_cancelled.clone();
         let (ready, readiness) = oneshot::channel();
@@ -186,7 +208,7 @@ impl ShardRegistry {
             first_row_id: plan.first_row_id,
             next_row_id: &self.next_row_id,
         };
-        let (chain, changes_level) = chain(&spec, fragment, job.id)?;
+        let (chain, changes_level) = chain(&spec, site)?;
         let stats = Arc::new(ShardStats {
             operators: chain.stats(),
             call_queues: call_queues.into_values().collect(),
@@ -211,7 +233,7 @@ impl ShardRegistry {
         let job = &build.job;
         let graph = &job.graph;
         let mut tables: BTreeMap<TableId, Arc<TableDesc>> =
-            graph.tables.iter().map(|t| (t.id, Arc::new(t.clone()))).collect();
+            job.tables().map(|t| (t.id, Arc::new(t.into_owned()))).collect();
         if let Some(table) = fragment.head.upstream_table() {
             tables.extend(plan.upstream.get(&table).map(|t| (table, t.clone())));
         }
@@ -260,21 +282,20 @@ impl ShardRegistry {
         aligner: BarrierAligner,
         input: ShardInput,
         operators: ShardOperators,
-    ) -> ShardTask {
+    ) -> Result<ShardTask> {
         let ShardSite { plan, build, fragment, shard, count } = site;
         let job = &build.job;
         let identity = self.shard_identity(site);
         let ctx = self.shard_context(site, operators.stats);
-        ShardTask {
+        let vnodes = vnode::range_of_shard(shard.index, count);
+        let held = || Ok(site.held_rows()?.into_values().collect());
+        Ok(ShardTask {
+            inheritance: ShardInheritance::of(build, fragment, vnodes.clone(), held)?,
             is_state_written: false,
             is_idle: false,
             throttle: (identity.is_backfill && job.status == JobStatus::Creating)
                 .then(|| BackfillThrottle::new(self.backfill_budget.clone(), &job.id.to_string())),
-            difference: ShardDifference::of(
-                build,
-                fragment,
-                vnode::range_of_shard(shard.index, count),
-            ),
+            difference: ShardDifference::of(build, fragment, vnodes),
             identity,
             inbox,
             aligner,
@@ -290,7 +311,7 @@ impl ShardRegistry {
             activity: SourceActivity::default(),
             metrics: JobMetrics::new(&job.id.to_string()),
             memory: self.memory.share(self.owner_of(job.id)),
-        }
+        })
     }
 
     /// Registers a shard's DML queue, if any. Fails if the job was reset: its entry may belong to a
@@ -429,15 +450,22 @@ impl Drop for TaskExitGuard {
 }
 
 /// The operators of a shard, and the level that takes DML changes with all stored columns.
-fn chain(spec: &ShardSpec<'_>, fragment: &Fragment, job: JobId) -> Result<(OperatorChain, usize)> {
-    let label = job.to_string();
+fn chain(spec: &ShardSpec<'_>, site: ShardSite<'_>) -> Result<(OperatorChain, usize)> {
+    let (fragment, label) = (site.fragment, site.build.job.id.to_string());
     let (mut chain, mut changes_level) = (OperatorChain::default(), 0);
+    let mut held = site.held_rows()?;
+    let mut holding = |operator: Box<dyn Operator>, id: OperatorId| match held.remove(&id) {
+        Some(rows) => Box::new(HoldingOperator::new(operator, rows)),
+        None => operator,
+    };
     if let Some(operator) = head_operator(spec, fragment)? {
-        chain.add(operator, fragment.head.name(), fragment.head_id, &label);
+        let id = fragment.head_id;
+        chain.add(holding(operator, id), fragment.head.name(), id, &label);
     }
     let mut input = fragment.head_schema.clone();
     for node in &fragment.chain {
-        chain.add(chain_operator(spec, node, &input)?, node.kind.name(), node.id, &label);
+        let operator = holding(chain_operator(spec, node, &input)?, node.id);
+        chain.add(operator, node.kind.name(), node.id, &label);
         input = node.schema.clone();
         if matches!(node.kind, OperatorKind::RowId) {
             changes_level = chain.len();

@@ -74,6 +74,7 @@ impl ArbiterNode {
                 state_epoch: self.committed.epoch,
                 generation: 0,
                 differences: Vec::new(),
+                inherited: Default::default(),
             })
             .collect();
         self.worker
@@ -306,6 +307,7 @@ fn a_job_whose_build_fails_leaves_nothing() {
             state_epoch: Epoch::ZERO,
             generation: 0,
             differences: Vec::new(),
+            inherited: Default::default(),
         }];
         let shards = node.worker.shards().len();
         // The join is there already; its running shards must not be touched by the failed build.
@@ -344,6 +346,7 @@ fn a_build_that_was_reset_does_not_take_the_writes_of_its_successor() {
                 state_epoch: Epoch::ZERO,
                 generation: attempt,
                 differences: Vec::new(),
+                inherited: Default::default(),
             }];
             let mut request = harness::build(attempt, jobs, &mut ShardPlacement::new(), &[NODE]);
             request.version = version.id;

@@ -147,7 +147,15 @@ pub fn barrier(
     kind: BarrierKind,
     mutation: Option<BarrierMutation>,
 ) -> Barrier {
-    Barrier { domain: DOMAIN, epoch, prev, term: 1, kind, mutation: mutation.map(Arc::new) }
+    Barrier {
+        domain: DOMAIN,
+        epoch,
+        prev,
+        term: 1,
+        kind,
+        mutation: mutation.map(Arc::new),
+        held: Vec::new(),
+    }
 }
 
 /// All rows of a table at an epoch as numbers, first column as key.

@@ -155,6 +155,7 @@ impl WorkerCluster {
                 state_epoch,
                 generation: 0,
                 differences: Vec::new(),
+                inherited: Default::default(),
             })
             .collect();
         let build = harness::build(self.attempt, jobs, &mut self.places, &nodes);

@@ -154,6 +154,7 @@ fn a_barrier_closes_the_levels_in_order() {
             term: 1,
             kind: BarrierKind::Checkpoint,
             mutation: None,
+            held: Vec::new(),
         };
         chain.barrier(&barrier, Vec::new(), &mut ctx).await.unwrap();
         // The first level's row is repeated five times by the second, which then adds its own.

@@ -104,6 +104,7 @@ impl EngineSimulation {
             state_epoch: if is_new { Epoch::ZERO } else { self.committed.epoch },
             generation: 0,
             differences: Vec::new(),
+            inherited: Default::default(),
         }
     }
 

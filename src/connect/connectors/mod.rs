@@ -195,6 +195,12 @@ pub fn has_same_offsets(old: &ConnectorSpec, new: &ConnectorSpec) -> bool {
         && changed_immutable_option(old, &new.options).is_none()
 }
 
+/// Whether two sinks write to the same place in the same way.
+pub fn has_same_target(old: &ConnectorSpec, new: &ConnectorSpec) -> bool {
+    let options = |spec: &ConnectorSpec| common::of_sink(spec).ok().map(|spec| spec.own.options);
+    old.connector == new.connector && options(old) == options(new)
+}
+
 /// Whether a source or sink is paused.
 pub fn is_paused(spec: &ConnectorSpec) -> bool {
     [common::of_source(spec), common::of_sink(spec)]

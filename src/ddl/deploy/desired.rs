@@ -3,12 +3,12 @@
 use eddyline_ledger::MemoryKind;
 use eddyline_planner::deploy::{
     ApplyRequest, DefinedName, DefinitionReader, FileStatement, ObjectDefinition, StatementRole,
-    check_variables, likely_order,
+    StoredOrder, check_variables, likely_order,
 };
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::role::ROOT;
 use eddyline_protocol::staging::StagingOwner;
-use eddyline_protocol::{Catalog, Relation};
+use eddyline_protocol::{Catalog, Relation, RelationKind};
 use eddyline_serving::CancelToken;
 use eddyline_session::outcome::Notice;
 use eddyline_session::run::run_text;
@@ -204,8 +204,10 @@ impl<'a> DesiredObjects<'a> {
     pub async fn of(
         session: &mut Session,
         statements: &'a [ScopedStatement],
+        prunes: bool,
         cancel: &CancelToken,
     ) -> Result<Self> {
+        let stored = session.catalog();
         let _dry_run = session.view.dry_run()?;
         for scoped in statements {
             if scoped.is_missing(&session.catalog()) {
@@ -241,16 +243,27 @@ impl<'a> DesiredObjects<'a> {
             }));
         }
         desired.objects.sort_by_key(|object| object.definition.kind != "secret");
+        let tables = origins.keys().filter_map(|id| catalog.relations.get(id));
+        let pairs =
+            tables.filter_map(|new| Some((new, stored.find_any(&new.schema_name, &new.name)?)));
+        let pairs = pairs.filter(|(new, old)| [new.kind(), old.kind()] == [RelationKind::Table; 2]);
+        let order = StoredOrder::new(&catalog, pairs, prunes);
         for relation in reader.relations() {
             if let Some(origin) = origins.get(&relation.id) {
+                desired.notices.extend(order.is_reordered(&relation).then(|| {
+                    Notice::notice(format!(
+                        "table {} keeps the order of its columns, so statements must name them",
+                        relation.qualified_name()
+                    ))
+                }));
+                let definition =
+                    order.definition(reader, &relation).map_err(|error| origin.located(error))?;
                 let inputs = relation
                     .depends_on
                     .iter()
                     .chain(relation.rules.foreign_keys.iter().map(|key| &key.parent));
                 desired.external.extend(inputs.filter(|id| !origins.contains_key(id)));
-                desired
-                    .objects
-                    .push(DesiredObject { definition: reader.definition(&relation)?, origin });
+                desired.objects.push(DesiredObject { definition, origin });
             }
         }
         Ok(desired)

@@ -67,7 +67,7 @@ async fn passes(
     cancel: &CancelToken,
 ) -> Result<CommandOutput> {
     let allows_loss = session.variables.is_on("allow_state_loss");
-    let desired = DesiredObjects::of(session, statements, cancel).await?;
+    let desired = DesiredObjects::of(session, statements, request.prune, cancel).await?;
     let dry_run = session.view.dry_run()?;
     let mut plan =
         Reconciliation::new(session, request.prune, cancel).run(statements, &desired).await?;

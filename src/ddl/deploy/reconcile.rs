@@ -350,8 +350,19 @@ impl<'a> Reconciliation<'a> {
             wanted.iter().map(|(schema, ..)| *schema).chain(created).collect();
         let mut all =
             DefinitionReader { catalog: &catalog, database: self.session.database() }.relations();
+        let is_imported = |table: &Relation| {
+            let source = table.cdc_source().and_then(|id| catalog.relations.get(&id));
+            let mut wanted = desired.objects.iter().flat_map(|object| &object.definition.relation);
+            source
+                .and_then(|old| {
+                    wanted
+                        .find(|new| (&new.schema_name, &new.name) == (&old.schema_name, &old.name))
+                })
+                .is_some_and(|source| eddyline_connect::cdc::imports(source, table))
+        };
         all.retain(|of| {
             schemas.contains(&of.schema_name)
+                && !is_imported(of)
                 && !wanted.contains(&(&of.schema_name, &of.name, of.kind()))
                 && catalog.owns(self.session.user(), &PrivilegeObject::Relation(of.id))
         });

@@ -8,6 +8,7 @@ use eddyline_env::{clock, random, spawn};
 use eddyline_protocol::backfill::JobOptions;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::database::stored_schema;
+use eddyline_protocol::hold::Handover;
 use eddyline_protocol::plan::FragmentHead;
 use eddyline_protocol::replacement::PendingReplacement;
 use eddyline_protocol::staging::StagingOwner;
@@ -22,6 +23,7 @@ use eddyline_session::session::Session;
 use eddyline_session::write::commit;
 use eddyline_sql::statement::{CreateRelation, DiscoveredSchema, ParsedStatement};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,6 +61,40 @@ pub(crate) fn new_relation(session: &Session, create: &CreateRelation) -> Result
     };
 
     Ok(NewRelation { options, sequences: create.sequences.iter().map(stored).collect(), ..new })
+}
+
+/// What building a replacement takes beyond its definition.
+#[derive(Clone, Copy)]
+pub(super) struct SuccessorOptions<'a> {
+    pub replaces: PendingReplacement,
+    /// See [`NewRelation::spare_tables`].
+    pub spare_tables: u32,
+    /// Changes of its statement that the transaction does not have yet.
+    pub pending: &'a [CatalogChange],
+    /// See [`Handover::predecessor`].
+    pub predecessor: Option<[ObjectId; 2]>,
+}
+
+/// Whether a new job would act for good on rows that its own transaction is about to change.
+fn precedes_differences(session: &Session, new: &NewRelation, pending: &[CatalogChange]) -> bool {
+    let is_rewired = |change: &CatalogChange| match change {
+        CatalogChange::Rewire { relation, graphs: Some(_) } => Some(relation.id),
+        _ => None,
+    };
+    let catalog = session.view.stored();
+    let changes = session.view.changes();
+    let mut rewired = changes.iter().chain(pending).filter_map(is_rewired);
+    let inputs = LazyCell::new(|| catalog.with_inputs(&new.relation.depends_on));
+    !catalog.is_upgrading()
+        && new.graph.as_ref().is_some_and(|graph| !graph.hold_points().is_empty())
+        && rewired.any(|id| inputs.contains(&id))
+}
+
+/// A successor keeps the parallelism of its predecessor, unless the session names one.
+pub(super) fn keep_parallelism(session: &Session, new: &mut NewRelation, old: ObjectId) {
+    if new.parallelism == 0 {
+        new.parallelism = session.catalog().jobs.get(&old.into()).map_or(0, |job| job.parallelism);
+    }
 }
 
 impl DdlRun<'_> {
@@ -102,8 +138,10 @@ impl DdlRun<'_> {
     pub(super) async fn build(
         &mut self,
         create: &CreateRelation,
-        replaces: Option<PendingReplacement>,
+        successor: Option<SuccessorOptions<'_>>,
     ) -> Result<ObjectId> {
+        let replaces = successor.map(|of| of.replaces);
+        let predecessor = successor.and_then(|of| of.predecessor);
         let (session, cancel, relation) = (&mut *self.session, self.cancel, &create.relation);
         self.notices.extend(create.notices.iter().map(Notice::notice));
         if session.view.is_dry_run() {
@@ -127,12 +165,27 @@ impl DdlRun<'_> {
         if session.transaction.is_open() {
             new.staging =
                 Some(StagingOwner { replaces, ..staging::begin(session, &new, cancel).await? });
+            new.options.is_held_until_commit = predecessor.is_some()
+                || precedes_differences(session, &new, successor.map_or(&[], |of| of.pending));
+        }
+        if let Some(successor) = successor {
+            new.spare_tables = successor.spare_tables;
+            keep_parallelism(session, &mut new, successor.replaces.old);
         }
         if eddyline_env::failpoint::hit("ddl.slow_create") {
             clock::sleep(Duration::from_secs(1)).await;
         }
         let id = create_or_cancel(session.frontend.coordinator(), &new, cancel).await?;
         session.transaction.created.extend(new.staging.map(|_| id));
+        if new.options.is_held_until_commit {
+            session.view.push(CatalogChange::Handover(Handover { job: id, predecessor }))?;
+        }
+        self.wait_for_first_rows(create, id).await;
+        Ok(id)
+    }
+
+    async fn wait_for_first_rows(&mut self, create: &CreateRelation, id: ObjectId) {
+        let (session, cancel, relation) = (&mut *self.session, self.cancel, &create.relation);
         match &create.graph {
             // A constant view has no input that would trigger the next barrier.
             Some(graph) if graph.is_constant() => {
@@ -152,7 +205,6 @@ impl DdlRun<'_> {
             }
             Some(_) | None => {}
         }
-        Ok(id)
     }
 }
 

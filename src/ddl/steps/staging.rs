@@ -253,8 +253,8 @@ fn has_staged_damage(frontend: &Frontend, transaction: u64) -> bool {
     let (catalog, snapshot) = (frontend.catalog(), frontend.serving().store().snapshot());
     let staged = catalog.staged.iter().filter(|(_, of)| of.transaction == transaction);
     let jobs = staged.filter_map(|(id, _)| catalog.jobs.get(&(*id).into()));
-    let mut tables = jobs.flat_map(|job| &job.graph.tables);
-    tables.any(|table| snapshot.version().damage_of(table.id).next().is_some())
+    let mut tables = jobs.flat_map(|job| job.table_ids());
+    tables.any(|table| snapshot.version().damage_of(table).next().is_some())
 }
 
 /// Drops the staged relations of one transaction, or of all on this node, in the background.

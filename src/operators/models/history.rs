@@ -4,6 +4,7 @@
 //! made and before a query can see them.
 
 use super::{OUTPUT_ROWS, emit};
+use crate::spilling::{DivisibleInput, SuspendedEpoch};
 use crate::state::consolidation::{ConsolidatedChunk, ConsolidatedRow};
 use crate::state::write::StateTable;
 use crate::{OpContext, Operator, OperatorStep, StateRequest, StateRows, row_errors};
@@ -172,7 +173,21 @@ impl Operator for HistoryOperator {
         Ok(())
     }
 
+    fn divisible(&mut self) -> Option<&mut dyn DivisibleInput> {
+        Some(self)
+    }
+
     fn memory_bytes(&self) -> usize {
         self.input.iter().map(Chunk::size_bytes).sum()
+    }
+}
+
+impl DivisibleInput for HistoryOperator {
+    fn part_keys(&self, _port: usize, chunk: &Chunk) -> Result<Option<BinaryArray>> {
+        self.identities.keys(chunk.batch().columns(), chunk.num_rows()).map(Some)
+    }
+
+    fn suspend(&mut self) -> Result<SuspendedEpoch> {
+        Ok(SuspendedEpoch::returning(0, &mut self.input))
     }
 }

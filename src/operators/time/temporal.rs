@@ -7,6 +7,7 @@
 use super::OUTPUT_ROWS;
 use crate::join::pairs::ResidualPredicate;
 use crate::join::positions;
+use crate::spilling::{DivisibleInput, SuspendedEpoch};
 use crate::state::column::NIL;
 use crate::state::consolidation::ConsolidatedChunk;
 use crate::state::write::StateTable;
@@ -355,7 +356,22 @@ impl Operator for TemporalJoin {
         Ok(())
     }
 
+    fn divisible(&mut self) -> Option<&mut dyn DivisibleInput> {
+        Some(self)
+    }
+
     fn memory_bytes(&self) -> usize {
         self.input.iter().map(Chunk::size_bytes).sum()
+    }
+}
+
+impl DivisibleInput for TemporalJoin {
+    fn part_keys(&self, _port: usize, chunk: &Chunk) -> Result<Option<BinaryArray>> {
+        let keys = |of: &EmittedRows| of.identities.keys(chunk.batch().columns(), chunk.num_rows());
+        self.emitted.as_ref().map(keys).transpose()
+    }
+
+    fn suspend(&mut self) -> Result<SuspendedEpoch> {
+        Ok(SuspendedEpoch::returning(0, &mut self.input))
     }
 }

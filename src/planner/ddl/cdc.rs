@@ -5,8 +5,8 @@ use super::create::{created, read_columns};
 use crate::stream;
 use arrow::datatypes::DataType;
 use eddyline_protocol::cdc::{
-    AUTO_SCHEMA_CHANGE, CDC_TABLE, INCLUDE_TIMESTAMP, MONGODB_CDC, REWRITE_CONVERTED, REWRITE_OF,
-    ROW_KEY, SNAPSHOT_REQUEST, SOURCE_TABLE, stream_columns,
+    AUTO_SCHEMA_CHANGE, CDC_TABLE, IDENTITY_COLUMNS, INCLUDE_TIMESTAMP, MONGODB_CDC,
+    REWRITE_CONVERTED, REWRITE_OF, ROW_KEY, SNAPSHOT_REQUEST, SOURCE_TABLE, stream_columns,
 };
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{ColumnDef, ConnectorSpec, Relation, RelationKind};
@@ -98,9 +98,16 @@ fn table_spec(tree: &CreateTree, table: &str) -> Result<ConnectorSpec> {
         ),
         (tree.columns.iter().any(|column| column.name.name == ROW_KEY), "a column named _row_key"),
         (
-            ["connector", SOURCE_TABLE, SNAPSHOT_REQUEST, REWRITE_OF, REWRITE_CONVERTED]
-                .iter()
-                .any(|name| tree.options.contains_key(*name)),
+            [
+                "connector",
+                SOURCE_TABLE,
+                SNAPSHOT_REQUEST,
+                REWRITE_OF,
+                REWRITE_CONVERTED,
+                IDENTITY_COLUMNS,
+            ]
+            .iter()
+            .any(|name| tree.options.contains_key(*name)),
             "an option that names a connector or table",
         ),
     ];
@@ -211,12 +218,23 @@ pub(super) fn prepare_rewrite(table: &mut Relation, is_converted: bool) -> Resul
     let id = table.id;
     if let Some(spec) = table.spec_mut() {
         spec.columns = columns;
+        spec.options.remove(IDENTITY_COLUMNS);
         spec.options.extend([
             (REWRITE_OF.to_owned(), id.to_string()),
             (REWRITE_CONVERTED.to_owned(), is_converted.to_string()),
         ]);
     }
     Ok(())
+}
+
+/// Call this before a column is added.
+pub(super) fn keep_identities(table: &mut Relation) {
+    let position = table.columns.len();
+    let has_row_key =
+        table.cdc_source().is_some() && !table.has_primary_key() && !table.append_only;
+    if let Some(spec) = table.spec_mut().filter(|_| has_row_key) {
+        spec.options.entry(IDENTITY_COLUMNS.to_owned()).or_insert_with(|| position.to_string());
+    }
 }
 
 /// Refuses columns that the source cannot fill.

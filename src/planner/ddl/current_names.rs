@@ -52,7 +52,13 @@ pub fn with_current_names(
     }
     let query = on_big_stack(|| printer.query())?;
     let definition = printer.definition(relation, &query)?;
-    let mut printed = Relation { definition, inputs: Vec::new(), ..relation.clone() };
+    // Health needs the names that its columns were bound by.
+    let renamed = |input: &BoundInput| {
+        let now = BoundInput::of(catalog.relations.get(&input.id)?, None);
+        Some(BoundInput { columns: input.columns.clone(), ..now })
+    };
+    let inputs = relation.inputs.iter().filter_map(renamed).collect();
+    let mut printed = Relation { definition, inputs, ..relation.clone() };
     printed.set_query(Some(query));
     Some(printed)
 }

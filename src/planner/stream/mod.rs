@@ -35,6 +35,7 @@ pub(crate) mod sink;
 pub(crate) mod table;
 mod term_index;
 pub(crate) mod time;
+pub mod widening;
 
 use datafusion::logical_expr::LogicalPlan;
 use eddyline_expr::cost::CardinalityEstimator;

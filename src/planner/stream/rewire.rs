@@ -1,5 +1,6 @@
 //! Whether a running plan can go on over a replaced input, and what a rebuild would lose instead.
 
+use super::widening::TypeChange;
 use datafusion::common::Column;
 use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::Expr as Logical;
@@ -89,6 +90,8 @@ pub struct InputRewirer<'a> {
     pub reader: &'a Relation,
     pub old: StoredInput<'a>,
     pub new: StoredInput<'a>,
+    /// Number columns may be wider. The plan is then only compared with one for the new types.
+    pub allows_widening: bool,
 }
 
 impl InputRewirer<'_> {
@@ -166,10 +169,12 @@ impl InputRewirer<'_> {
         self.require(found.is_some() || !column.hidden, "has another key")?;
         let at = found.ok_or_else(|| obstacle("is gone"))?;
         let new = &self.new.relation.columns[at];
-        if (&new.ty.data_type, new.ty.length, &new.ty.declared)
-            != (&column.ty.data_type, column.ty.length, &column.ty.declared)
-            && !column.hidden
-            || new.ty.data_type != column.ty.data_type
+        let has_type = new.ty.data_type == column.ty.data_type
+            || self.allows_widening
+                && TypeChange::between(&column.ty.data_type, &new.ty.data_type).is_some();
+        if !has_type
+            || (new.ty.length, &new.ty.declared) != (column.ty.length, &column.ty.declared)
+                && !column.hidden
         {
             return Err(obstacle("has another type"));
         }
@@ -217,8 +222,9 @@ impl InputRewirer<'_> {
         let Some(index) = self.reader.index() else { return Ok(()) };
         let used: Vec<usize> =
             (0..self.old.relation.columns.len()).filter(|at| index.uses(*at)).collect();
-        let is_complete =
-            !index.is_covering() || self.old.relation.schema() == self.new.relation.schema();
+        let is_complete = !index.is_covering()
+            || self.allows_widening
+            || self.old.relation.schema() == self.new.relation.schema();
         self.require(is_complete && self.columns(&used)? == used, "has other columns")?;
         self.check_lookup_key()
     }
@@ -375,12 +381,24 @@ pub fn irrecoverable_state(catalog: &Catalog, relation: &Relation) -> Vec<LostSt
             Some(LostState::ExpiredRows(table.name.clone()))
         }
         FragmentHead::TemporalJoin(_) => Some(LostState::LookedUpValues),
-        _ => None,
+        FragmentHead::Dml { .. } | FragmentHead::Cdc(_) => Some(LostState::Rows),
+        FragmentHead::Receive { .. }
+        | FragmentHead::Join(_)
+        | FragmentHead::Recursion(_)
+        | FragmentHead::DynamicFilter(_)
+        | FragmentHead::IndexJoin(_) => None,
     };
+    let reads_clock =
+        |id: &ObjectId| catalog.jobs.get(&(*id).into()).is_some_and(|job| job.graph.reads_clock());
+    // The clock takes rows away without changing the windows that they were in.
+    let closed = (job.graph.closing_bounds().next().is_some()
+        && catalog.with_inputs(&[relation.id]).iter().any(reads_clock))
+    .then_some(LostState::ClosedWindows);
     let of_operators =
         job.graph.operators().filter_map(|kind| kind.description().irrecoverable_state());
-    let mut lost =
-        Vec::from_iter(job.graph.fragments.iter().filter_map(of_head).chain(of_operators));
+    let mut lost = Vec::from_iter(
+        job.graph.fragments.iter().filter_map(of_head).chain(of_operators).chain(closed),
+    );
     lost.sort_by_cached_key(ToString::to_string);
     lost.dedup();
     lost

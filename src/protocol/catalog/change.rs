@@ -228,4 +228,11 @@ pub enum CatalogChange {
         #[serde(serialize_with = "crate::codec::needs::<27, _, _>")]
         crate::resource_group::GroupChange,
     ),
+    /// Begins or ends the holds of captured tables.
+    SetHolds(
+        #[serde(serialize_with = "crate::codec::needs::<27, _, _>")]
+        Vec<(ObjectId, Option<crate::hold::HoldReason>)>,
+    ),
+    /// Occurs in a batch.
+    Handover(#[serde(serialize_with = "crate::codec::needs::<27, _, _>")] crate::hold::Handover),
 }

@@ -430,6 +430,7 @@ const DATABASES: &[OptionDef] = &[
     option("snapshot", Boolean),
     option("snapshot.batch_size", Integer),
     option("snapshot.request", Text),
+    option("identity.columns", Integer),
     option("rewrite.of", Integer),
     option("rewrite.converted", Boolean),
     option("events", Boolean),

@@ -1,7 +1,9 @@
 //! Hash aggregate: groups, calls and the layout of their state.
 
 use super::OperatorDescription;
+use super::ValueUses;
 use super::ids::PlanIdMut;
+use crate::LostState;
 use crate::codec::since;
 use arrow::datatypes::{DataType, Field, SchemaRef};
 use eddyline_types::TableId;
@@ -61,6 +63,12 @@ pub struct AggCall {
 }
 
 impl AggCall {
+    fn value_uses(calls: &[AggCall]) -> ValueUses<'static> {
+        use AggFunction::{Count, Max, Min};
+        let summing = calls.iter().filter(|call| !matches!(call.function, Count | Min | Max));
+        ValueUses { exprs: Vec::new(), summed: summing.filter_map(|call| call.argument).collect() }
+    }
+
     /// The different filters of the calls that share a multiset, in the order of its weights.
     pub fn filters_of(calls: &[AggCall], multiset: TableId) -> Vec<Option<usize>> {
         let mut filters = Vec::new();
@@ -224,10 +232,28 @@ impl OperatorDescription for AggNode {
     fn state_bound(&self) -> Option<&'static str> {
         self.closes.as_ref().map(|_| "bounded by the watermark")
     }
+
+    fn irrecoverable_state(&self) -> Option<LostState> {
+        None
+    }
+
+    fn value_uses(&self) -> Option<ValueUses<'_>> {
+        // The calls of a final phase refer to the input of the first.
+        let calls = if self.partial_input.is_some() { &[][..] } else { &self.calls };
+        Some(AggCall::value_uses(calls))
+    }
 }
 
 impl OperatorDescription for PartialAggNode {
     fn name(&self) -> &'static str {
         "PartialAgg"
+    }
+
+    fn irrecoverable_state(&self) -> Option<LostState> {
+        None
+    }
+
+    fn value_uses(&self) -> Option<ValueUses<'_>> {
+        Some(AggCall::value_uses(&self.calls))
     }
 }

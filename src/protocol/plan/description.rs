@@ -74,7 +74,21 @@ pub struct ExternalCalls<'a> {
     pub waiting: TableId,
 }
 
-/// The defaults are those of an operator without state.
+/// How an operator uses the values of its input, besides comparing and copying them.
+#[derive(Default)]
+pub struct ValueUses<'a> {
+    pub exprs: Vec<&'a Expr>,
+    /// The columns that it adds up.
+    pub summed: Vec<usize>,
+}
+
+impl<'a> ValueUses<'a> {
+    pub fn of(exprs: impl IntoIterator<Item = &'a Expr>) -> Option<Self> {
+        Some(ValueUses { exprs: exprs.into_iter().collect(), summed: Vec::new() })
+    }
+}
+
+/// The defaults assume the worst, so that an operator is safe until it declares more.
 pub trait OperatorDescription {
     /// In plans, metrics and error records.
     fn name(&self) -> &'static str;
@@ -94,7 +108,18 @@ pub trait OperatorDescription {
 
     /// The state that a rebuild cannot compute again.
     fn irrecoverable_state(&self) -> Option<LostState> {
+        Some(LostState::Operator(self.name()))
+    }
+
+    /// Given if its tables hold plain values under their own keys, so that a cast of each column
+    /// gives the state for a wider input.
+    fn value_uses(&self) -> Option<ValueUses<'_>> {
         None
+    }
+
+    /// Whether each row of its output follows from one row of its input.
+    fn is_row_wise(&self) -> bool {
+        false
     }
 
     /// Whether it works unchanged when an append-only input begins to retract rows.
@@ -112,16 +137,69 @@ pub trait OperatorDescription {
     }
 }
 
-/// An operator without a node, by its name and whether it takes retractions.
-struct PlainOperator(&'static str, bool);
+struct RowIdNode;
 
-impl OperatorDescription for PlainOperator {
+impl OperatorDescription for RowIdNode {
     fn name(&self) -> &'static str {
-        self.0
+        "RowId"
+    }
+
+    fn irrecoverable_state(&self) -> Option<LostState> {
+        None
+    }
+
+    fn value_uses(&self) -> Option<ValueUses<'_>> {
+        ValueUses::of([])
+    }
+
+    fn is_row_wise(&self) -> bool {
+        true
+    }
+}
+
+/// A filter's predicate.
+impl OperatorDescription for Expr {
+    fn name(&self) -> &'static str {
+        "Filter"
+    }
+
+    fn irrecoverable_state(&self) -> Option<LostState> {
+        None
+    }
+
+    fn value_uses(&self) -> Option<ValueUses<'_>> {
+        ValueUses::of([self])
+    }
+
+    fn is_row_wise(&self) -> bool {
+        true
     }
 
     fn takes_retractions(&self) -> bool {
-        self.1
+        true
+    }
+}
+
+/// A projection's columns.
+impl OperatorDescription for Vec<Expr> {
+    fn name(&self) -> &'static str {
+        "Project"
+    }
+
+    fn irrecoverable_state(&self) -> Option<LostState> {
+        None
+    }
+
+    fn value_uses(&self) -> Option<ValueUses<'_>> {
+        ValueUses::of(self)
+    }
+
+    fn is_row_wise(&self) -> bool {
+        true
+    }
+
+    fn takes_retractions(&self) -> bool {
+        true
     }
 }
 
@@ -130,9 +208,9 @@ macro_rules! described_by_nodes {
         impl OperatorKind {
             pub fn description(&self) -> &dyn OperatorDescription {
                 match self {
-                    OperatorKind::RowId => &PlainOperator("RowId", false),
-                    OperatorKind::Filter { .. } => &PlainOperator("Filter", true),
-                    OperatorKind::Project { .. } => &PlainOperator("Project", true),
+                    OperatorKind::RowId => &RowIdNode,
+                    OperatorKind::Filter { predicate } => predicate,
+                    OperatorKind::Project { exprs } => exprs,
                     OperatorKind::Expand(node) => node,
                     OperatorKind::Unnest(node) => node,
                     OperatorKind::Materialize(node) => node,

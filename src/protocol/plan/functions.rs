@@ -1,6 +1,7 @@
 //! The operator that calls a function in another language.
 
 use super::{OperatorDescription, PlanIdMut};
+use crate::LostState;
 use crate::function::Routine;
 use arrow::datatypes::{DataType, Field};
 use eddyline_types::TableId;
@@ -72,5 +73,9 @@ impl OperatorDescription for FunctionCallNode {
 
     fn waiting_table(&self) -> Option<TableId> {
         Some(self.backlog)
+    }
+
+    fn irrecoverable_state(&self) -> Option<LostState> {
+        None
     }
 }

@@ -6,6 +6,7 @@ use super::{
 };
 use eddyline_types::{EdgeId, FragmentId, JobId, ObjectId, OperatorId, TableId};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// An ID that renumbering replaces. IDs of other jobs are final and are not visited.
 pub enum PlanIdMut<'a> {
@@ -113,9 +114,30 @@ impl FragmentGraph {
             operator: operators.map(|id| id.0).min().unwrap_or(1),
             table: old.tables.iter().map(|t| t.id.0).min().unwrap_or(1),
         };
-        self.renumber(job, &mut first, output_of)
-            && self.parts() == old.parts()
-            && self.output == old.output
+        if !self.renumber(job, &mut first, output_of) {
+            return false;
+        }
+        // A converted table has a later number.
+        let pairs = self.tables.iter().zip(&old.tables);
+        self.rename_tables(&pairs.map(|(own, old)| (own.id, old.id)).collect());
+        self.parts() == old.parts() && self.output == old.output
+    }
+
+    /// Gives some of its own tables other IDs.
+    pub fn rename_tables(&mut self, ids: &BTreeMap<TableId, TableId>) {
+        let rename = |id: &mut TableId| *id = ids.get(id).copied().unwrap_or(*id);
+        let mut visit = |id: PlanIdMut<'_>| {
+            if let PlanIdMut::Table(id) = id {
+                rename(id)
+            }
+        };
+        for fragment in &mut self.fragments {
+            fragment.head.ids_mut(&mut visit);
+            fragment.chain.iter_mut().for_each(|node| node.kind.ids_mut(&mut visit));
+        }
+        self.tables.iter_mut().for_each(|table| rename(&mut table.id));
+        self.expiries.iter_mut().for_each(|expiry| rename(&mut expiry.table));
+        rename(&mut self.errors_table);
     }
 
     /// Makes the operators that name an input name its replacement.

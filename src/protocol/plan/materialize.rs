@@ -1,7 +1,9 @@
 //! Writers of tables.
 
 use super::OperatorDescription;
+use super::ValueUses;
 use super::ids::PlanIdMut;
+use crate::LostState;
 use eddyline_types::{ObjectId, TableId};
 use serde::{Deserialize, Serialize};
 
@@ -44,5 +46,17 @@ impl OperatorDescription for MaterializeNode {
 
     fn state_text(&self) -> Option<String> {
         Some(format!("table {}; {:?}", self.table, self.mode))
+    }
+
+    fn irrecoverable_state(&self) -> Option<LostState> {
+        None
+    }
+
+    fn value_uses(&self) -> Option<ValueUses<'_>> {
+        ValueUses::of([])
+    }
+
+    fn is_row_wise(&self) -> bool {
+        true
     }
 }

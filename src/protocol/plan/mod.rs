@@ -22,7 +22,7 @@ mod time;
 
 pub use agg::{AggCall, AggFunction, AggNode, OrderedSetCall, OrderedSetKind, PartialAggNode};
 pub use cdc::CdcNode;
-pub use description::{ExternalCalls, OperatorDescription, OperatorKind};
+pub use description::{ExternalCalls, OperatorDescription, OperatorKind, ValueUses};
 pub use functions::{FunctionCallNode, StoredResultsNode};
 pub use ids::{NextIds, PlanIdMut};
 pub use join::{IndexJoinNode, IndexJoinSide, IndexJoinTable, JoinKind, JoinNode, JoinSide};

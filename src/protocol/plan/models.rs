@@ -1,6 +1,7 @@
 //! Operators that serve models: vector indexes, model calls, and the history of a relation. Each
 //! has one shard, and writes its tables at every barrier.
 
+use super::ValueUses;
 use super::{ExternalCalls, OperatorDescription, PlanIdMut};
 use crate::LostState;
 use crate::catalog::{ColumnDef, ConnectorSpec};
@@ -185,6 +186,10 @@ impl OperatorDescription for VectorIndexNode {
             .into_iter()
             .for_each(|table| visit(PlanIdMut::Table(table)));
     }
+
+    fn irrecoverable_state(&self) -> Option<LostState> {
+        None
+    }
 }
 
 impl OperatorDescription for EmbedNode {
@@ -230,6 +235,14 @@ impl OperatorDescription for HistoryNode {
     }
 
     fn takes_retractions(&self) -> bool {
+        true
+    }
+
+    fn value_uses(&self) -> Option<ValueUses<'_>> {
+        ValueUses::of([])
+    }
+
+    fn is_row_wise(&self) -> bool {
         true
     }
 }

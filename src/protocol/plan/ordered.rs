@@ -2,7 +2,9 @@
 
 use super::Expr;
 use super::OperatorDescription;
+use super::ValueUses;
 use super::ids::PlanIdMut;
+use crate::LostState;
 use eddyline_types::TableId;
 use serde::{Deserialize, Serialize};
 
@@ -91,6 +93,14 @@ impl OperatorDescription for GroupAggNode {
     fn state_text(&self) -> Option<String> {
         Some(format!("rows table {}", self.rows.state))
     }
+
+    fn irrecoverable_state(&self) -> Option<LostState> {
+        None
+    }
+
+    fn value_uses(&self) -> Option<ValueUses<'_>> {
+        ValueUses::of(&self.calls)
+    }
 }
 
 impl OperatorDescription for TopNNode {
@@ -117,6 +127,14 @@ impl OperatorDescription for TopNNode {
             && self.rank == RankFunction::RowNumber)
             .then_some("bounded")
     }
+
+    fn irrecoverable_state(&self) -> Option<LostState> {
+        None
+    }
+
+    fn value_uses(&self) -> Option<ValueUses<'_>> {
+        ValueUses::of([])
+    }
 }
 
 impl OperatorDescription for WindowNode {
@@ -130,5 +148,13 @@ impl OperatorDescription for WindowNode {
 
     fn state_text(&self) -> Option<String> {
         Some(format!("rows table {}", self.rows.state))
+    }
+
+    fn irrecoverable_state(&self) -> Option<LostState> {
+        None
+    }
+
+    fn value_uses(&self) -> Option<ValueUses<'_>> {
+        ValueUses::of(&self.functions)
     }
 }

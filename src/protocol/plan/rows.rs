@@ -2,6 +2,8 @@
 
 use super::Expr;
 use super::OperatorDescription;
+use super::ValueUses;
+use crate::LostState;
 use serde::{Deserialize, Serialize};
 
 /// Emits each row once for every list of expressions.
@@ -28,6 +30,18 @@ impl OperatorDescription for ExpandNode {
     fn takes_retractions(&self) -> bool {
         true
     }
+
+    fn irrecoverable_state(&self) -> Option<LostState> {
+        None
+    }
+
+    fn value_uses(&self) -> Option<ValueUses<'_>> {
+        ValueUses::of(self.lists.iter().flatten())
+    }
+
+    fn is_row_wise(&self) -> bool {
+        true
+    }
 }
 
 impl OperatorDescription for UnnestNode {
@@ -36,6 +50,18 @@ impl OperatorDescription for UnnestNode {
     }
 
     fn takes_retractions(&self) -> bool {
+        true
+    }
+
+    fn irrecoverable_state(&self) -> Option<LostState> {
+        None
+    }
+
+    fn value_uses(&self) -> Option<ValueUses<'_>> {
+        ValueUses::of([])
+    }
+
+    fn is_row_wise(&self) -> bool {
         true
     }
 }

@@ -2,6 +2,7 @@
 
 use super::OperatorDescription;
 use super::TimeBound;
+use super::ValueUses;
 use super::ids::PlanIdMut;
 use crate::LostState;
 use crate::catalog::ConnectorSpec;
@@ -117,5 +118,13 @@ impl OperatorDescription for SinkNode {
 
     fn takes_retractions(&self) -> bool {
         self.log.as_ref().is_none_or(|log| log.mode != SinkMode::Appends)
+    }
+
+    fn value_uses(&self) -> Option<ValueUses<'_>> {
+        ValueUses::of([])
+    }
+
+    fn is_row_wise(&self) -> bool {
+        true
     }
 }

@@ -7,8 +7,10 @@
 //! columns.
 
 use super::OperatorDescription;
+use super::ValueUses;
 use super::ids::PlanIdMut;
 use super::{Expr, FragmentGraph, OperatorKind, OrderedRows};
+use crate::LostState;
 use crate::codec::since;
 use crate::{Catalog, RelationKind};
 use arrow::datatypes::{DataType, SchemaRef};
@@ -388,6 +390,10 @@ impl OperatorDescription for WatermarkNode {
     fn state_bound(&self) -> Option<&'static str> {
         Some("bounded by the splits")
     }
+
+    fn irrecoverable_state(&self) -> Option<LostState> {
+        None
+    }
 }
 
 impl OperatorDescription for LateRowsNode {
@@ -403,6 +409,10 @@ impl OperatorDescription for LateRowsNode {
     fn state_bound(&self) -> Option<&'static str> {
         Some("bounded")
     }
+
+    fn irrecoverable_state(&self) -> Option<LostState> {
+        None
+    }
 }
 
 impl OperatorDescription for Vec<DerivedWatermark> {
@@ -417,6 +427,18 @@ impl OperatorDescription for Vec<DerivedWatermark> {
     }
 
     fn takes_retractions(&self) -> bool {
+        true
+    }
+
+    fn irrecoverable_state(&self) -> Option<LostState> {
+        None
+    }
+
+    fn value_uses(&self) -> Option<ValueUses<'_>> {
+        ValueUses::of([])
+    }
+
+    fn is_row_wise(&self) -> bool {
         true
     }
 }
@@ -445,6 +467,10 @@ impl OperatorDescription for DynamicFilterNode {
             "bounded by the watermark"
         })
     }
+
+    fn irrecoverable_state(&self) -> Option<LostState> {
+        None
+    }
 }
 
 impl OperatorDescription for AsOfNode {
@@ -454,5 +480,13 @@ impl OperatorDescription for AsOfNode {
 
     fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
         self.rows.ids_mut(visit);
+    }
+
+    fn irrecoverable_state(&self) -> Option<LostState> {
+        None
+    }
+
+    fn value_uses(&self) -> Option<ValueUses<'_>> {
+        ValueUses::of([])
     }
 }

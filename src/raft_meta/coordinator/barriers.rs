@@ -77,9 +77,8 @@ impl BarrierCoordinator {
             || domain.is_apart
             || matches!(plan.mutation, Some(BarrierMutation::Pause | BarrierMutation::Resume));
         let jobs = self.take_scope(id, plan.kind, plan.is_periodic);
-        for job in jobs.iter() {
-            self.jobs.get_mut(job).into_iter().for_each(|state| state.last_barrier = epoch);
-        }
+        self.note_barrier(&jobs, epoch);
+        let held = self.held_jobs(id, plan.kind, &jobs);
         let Some(domain) = self.domains.get_mut(&id) else { return };
         let barrier = Barrier {
             domain: id,
@@ -88,6 +87,7 @@ impl BarrierCoordinator {
             term: self.term,
             kind: plan.kind,
             mutation: plan.mutation.map(Arc::new),
+            held,
         };
         match barrier.mutation.as_deref() {
             Some(BarrierMutation::Pause) => domain.sources = SourceState::Paused,
@@ -126,6 +126,12 @@ impl BarrierCoordinator {
         self.send_barrier(barrier);
         // A transaction may wait for just this barrier.
         self.progress |= !self.colocations.is_empty() || !self.alters.is_empty();
+    }
+
+    fn note_barrier(&mut self, jobs: &[JobId], epoch: Epoch) {
+        for job in jobs {
+            self.jobs.get_mut(job).into_iter().for_each(|state| state.last_barrier = epoch);
+        }
     }
 
     /// The mutation that puts the domain's sources into the state that they should be in.

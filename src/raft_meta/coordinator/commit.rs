@@ -8,7 +8,7 @@ use eddyline_protocol::BarrierKind;
 use eddyline_protocol::advisory::AdvisoryChange;
 use eddyline_protocol::store_change::StoreChange;
 use eddyline_types::SqlState;
-use eddyline_types::{DomainId, Epoch, Error, JobId, Result};
+use eddyline_types::{DomainId, Epoch, Error, JobId, Result, TableId};
 use std::collections::BTreeSet;
 
 /// A command with this many bytes of rows takes no more checkpoints: it must reach a follower
@@ -191,7 +191,12 @@ impl BarrierCoordinator {
                 let is_included = |(epoch, _): &mut (Epoch, u64)| *epoch <= checkpoint.epoch;
                 locks
                     .extend(state.required_locks.extract_if(.., is_included).map(|(_, lock)| lock));
-                commit.delta.committed.extend(state.tables.iter().map(|t| (*t, checkpoint.epoch)));
+                // Replicas of the last release know only the tables of the plan.
+                let is_known = |table: &&TableId| {
+                    !self.catalog.is_upgrading() || state.job.graph.table(**table).is_some()
+                };
+                let tables = state.tables.iter().filter(is_known);
+                commit.delta.committed.extend(tables.map(|table| (*table, checkpoint.epoch)));
                 if let (Some(op), Some(at)) = (state.creating, state.backfilled)
                     && at <= checkpoint.epoch
                 {

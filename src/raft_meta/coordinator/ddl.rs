@@ -370,6 +370,7 @@ impl BarrierCoordinator {
             state_epoch: Epoch::ZERO,
             generation: state.generation,
             differences: Vec::new(),
+            inherited: Default::default(),
         }];
         self.set_create(op, CreateState::Building(id));
         self.send_build(BuildTarget::Job(op), id, attempt, jobs);

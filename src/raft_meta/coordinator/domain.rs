@@ -361,7 +361,7 @@ impl JobState {
         generation: u64,
     ) -> Self {
         JobState {
-            tables: job.graph.tables.iter().map(|t| t.id).collect(),
+            tables: job.table_ids().collect(),
             job,
             upstream,
             committed,

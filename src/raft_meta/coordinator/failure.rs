@@ -346,6 +346,7 @@ impl BarrierCoordinator {
                 .iter()
                 .flat_map(|after| self.catalog.input_differences(after, state.job.id.into()))
                 .collect(),
+            inherited: self.catalog.inherited_state(&state.job, self.rewiring_changes(id)),
         };
         let mut jobs =
             Vec::from_iter(members.iter().filter_map(|job| self.jobs.get(job)).map(build));

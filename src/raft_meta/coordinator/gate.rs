@@ -320,6 +320,12 @@ impl BarrierCoordinator {
         self.gates.get(&self.domains.get(&id)?.locked()?)?.rewired.clone()
     }
 
+    /// The changes for which a domain has restarted behind its gate.
+    pub(super) fn rewiring_changes(&self, id: DomainId) -> &[CatalogChange] {
+        let gate = self.domains.get(&id).and_then(|domain| self.gates.get(&domain.locked()?));
+        gate.filter(|gate| gate.rewired.is_some()).map_or(&[], |gate| &gate.rewiring)
+    }
+
     /// Schedules the rebuild of a domain that was reset for rewiring: whole, locked and gated.
     /// Returns `false` for any other domain.
     pub(super) fn keep_rewiring_domain(&mut self, id: DomainId) -> bool {

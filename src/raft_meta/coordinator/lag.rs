@@ -376,7 +376,8 @@ impl BarrierCoordinator {
             &BTreeSet::from_iter(group.iter().flat_map(|job| self.upstream(*job))) - &group;
         let running = |input: &JobId| {
             let state = self.jobs.get(input).filter(|state| state.quarantined.is_none())?;
-            let is_whole = self.catalog.incomplete_source((*input).into()).is_none();
+            let is_whole = self.catalog.incomplete_source((*input).into()).is_none()
+                && !self.catalog.reads_held_table((*input).into());
             state
                 .domain
                 .filter(|id| is_whole && self.domains.get(id).is_some_and(|d| d.is_running()))

@@ -34,6 +34,7 @@ mod domain;
 mod failure;
 mod gate;
 mod group_commit;
+mod holds;
 mod lag;
 mod merge_split;
 mod messages;

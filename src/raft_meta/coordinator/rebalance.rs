@@ -90,6 +90,7 @@ impl BarrierCoordinator {
                     state_epoch: state.committed,
                     generation: state.generation,
                     differences: Vec::new(),
+                    inherited: Default::default(),
                 })
             };
             let jobs: Vec<BuildJob> = domain.jobs.iter().filter_map(build).collect();

@@ -111,6 +111,7 @@ impl BarrierCoordinator {
             if let Some(state) = self.remove_job(job.id) {
                 self.add_job(JobState {
                     job: job.clone(),
+                    tables: job.table_ids().collect(),
                     upstream: crate::placement::upstream_jobs(catalog, job),
                     ..state
                 });

@@ -235,7 +235,7 @@ impl MetaHandle {
             let now = state.borrow_and_update().clone();
             let changed =
                 now.catalog.jobs.changes_since(&applied.catalog.jobs).filter_map(|(_, job)| job);
-            changed.flat_map(|job| &job.graph.tables).for_each(|table| store.register(table));
+            changed.flat_map(|job| job.tables()).for_each(|table| store.register(&table));
             now.catalog.replaced.values().for_each(|old| store.register(&old.table));
             store.install(now.version.clone());
             // Publish frontiers only after installing the files that they need.
@@ -311,15 +311,9 @@ impl MetaHandle {
         }
         let state = self.state();
         // Readers may scan the tables of jobs that do not run.
-        for table in state
-            .catalog
-            .jobs
-            .values()
-            .flat_map(|j| &j.graph.tables)
-            .chain(state.catalog.replaced.values().map(|old| &old.table))
-        {
-            store.register(table);
-        }
+        let tables = state.catalog.jobs.values().flat_map(|job| job.tables());
+        tables.for_each(|table| store.register(&table));
+        state.catalog.replaced.values().for_each(|old| store.register(&old.table));
         let now = now();
         let driver = CoordinatorDriver {
             coordinator: BarrierCoordinator::new(

@@ -1,5 +1,6 @@
 //! A relation's changes across its replacements. At each swap, one commit holds the difference
-//! between the old and the new rows.
+//! between the old and the new rows. So does one at the end of each gap, in which a captured table
+//! was copied again.
 
 use super::changes::{ChangeBatch, changes, visible};
 use super::changes_expired;
@@ -14,12 +15,16 @@ use eddyline_store::difference::{DifferenceSide, TableDifference};
 use eddyline_types::{Chunk, Epoch, ObjectId, Result};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
+use std::cmp::Reverse;
+use std::ops::Range;
 
 /// A relation at its newest commit, and its predecessors.
 pub(super) struct FeedLineage {
     pub current: RelationReader,
     /// Newest first: each just before its swap, with the epoch of that.
     predecessors: Vec<(RelationReader, Epoch)>,
+    /// See [`eddyline_protocol::Catalog::feed_gaps`].
+    gaps: Vec<Range<Epoch>>,
 }
 
 impl FeedLineage {
@@ -30,8 +35,11 @@ impl FeedLineage {
         if !catalog.relations.contains_key(&newest) {
             return Ok(None);
         }
-        let mut lineage =
-            FeedLineage { current: RelationReader::new(point, newest)?, predecessors: Vec::new() };
+        let mut lineage = FeedLineage {
+            current: RelationReader::new(point, newest)?,
+            predecessors: Vec::new(),
+            gaps: catalog.feed_gaps(newest),
+        };
         let earlier = |later: &&ReplacedRelation| catalog.predecessor(later.relation.id);
         for old in std::iter::successors(catalog.predecessor(newest), earlier)
             .take_while(|old| old.continues_feed)
@@ -71,31 +79,55 @@ impl FeedLineage {
         }
     }
 
+    /// The gap whose commits include this one, and do not end with it.
+    pub fn gap_around(&self, epoch: Epoch) -> Option<&Range<Epoch>> {
+        self.gaps.iter().find(|gap| gap.start < epoch && epoch < gap.end)
+    }
+
+    /// The last commit that can be delivered.
+    pub fn newest(&self) -> Epoch {
+        self.gap_around(self.current.epoch()).map_or(self.current.epoch(), |gap| gap.start)
+    }
+
+    /// The relation that had the rows at an epoch.
+    fn reader_at(&self, epoch: Epoch) -> RelationReader {
+        let old = self.predecessors.iter().rev().find(|(_, swap)| *swap > epoch);
+        old.map_or(&self.current, |(reader, _)| reader).clone().until(epoch)
+    }
+
     /// The commits after an epoch, in order. The work is in the stream.
-    pub fn changes(self, after: Epoch) -> Result<BoxStream<'static, Result<ChangeBatch>>> {
+    pub fn changes(self, mut after: Epoch) -> Result<BoxStream<'static, Result<ChangeBatch>>> {
         self.check_history(after)?;
-        let own = |reader: RelationReader, after: Epoch| {
+        let newest = self.newest();
+        let swaps = self.predecessors.iter().map(|(_, swap)| Epoch(swap.0 - 1)..*swap);
+        let mut jumps = Vec::from_iter(self.gaps.iter().cloned().chain(swaps));
+        jumps.sort_by_key(|jump| (jump.start, Reverse(jump.end)));
+        let commits = |after: Epoch, upto: Epoch| {
+            let reader = self.reader_at(upto);
             stream::iter((reader.epoch() > after).then_some(reader))
                 .then(move |reader| changes(reader, after))
                 .try_flatten()
                 .boxed()
         };
         let mut parts = Vec::new();
-        let mut later = self.current;
-        for (old, swap) in self.predecessors.into_iter().take_while(|(_, swap)| *swap > after) {
-            parts.extend([own(later.clone(), swap), swap_commit(&old, &later, swap)?]);
-            later = old;
+        for jump in jumps {
+            if jump.end > after && jump.end <= newest {
+                let [old, new] = [jump.start.max(after), jump.end].map(|at| self.reader_at(at));
+                parts.extend([commits(after, jump.start), difference(&old, &new, jump.end)?]);
+                after = jump.end;
+            }
         }
-        parts.push(own(later, after));
-        Ok(stream::iter(parts.into_iter().rev()).flatten().boxed())
+        parts.push(commits(after, newest));
+        Ok(stream::iter(parts).flatten().boxed())
     }
 }
 
-/// Deletes and inserts in the new relation's columns. Added columns are NULL in the old rows.
-fn swap_commit(
+/// One commit of deletes and inserts in the new relation's columns. Added columns are NULL in the
+/// old rows.
+fn difference(
     old: &RelationReader,
     new: &RelationReader,
-    swap: Epoch,
+    commit: Epoch,
 ) -> Result<BoxStream<'static, Result<ChangeBatch>>> {
     let (schema, shown) = visible(new)?;
     let side = |reader: &RelationReader, epoch: Epoch| {
@@ -112,7 +144,7 @@ fn swap_commit(
             projection: TableProjection::new(reader.relation(), reader.desc(), columns),
         })
     };
-    let sides = [side(old, old.epoch())?, side(new, swap)?];
+    let sides = [side(old, old.epoch())?, side(new, new.epoch())?];
     let schema: SchemaRef = Schema::new(Vec::from_iter(
         schema.fields().iter().map(|field| field.as_ref().clone().with_nullable(true)),
     ))
@@ -120,7 +152,7 @@ fn swap_commit(
     let id = new.relation().id;
     let end = ChangeBatch::new(
         id,
-        swap,
+        commit,
         true,
         Vec::new(),
         RecordBatch::new_empty(schema.clone()),
@@ -133,7 +165,7 @@ fn swap_commit(
         });
         let rows = take_record_batch(chunk.batch(), &UInt32Array::from_iter_values(rows))?;
         let kind = if chunk.weight(0) < 0 { change::DELETE } else { change::PUT };
-        Ok(ChangeBatch::new(id, swap, false, vec![kind; rows.num_rows()], rows, shown.clone()))
+        Ok(ChangeBatch::new(id, commit, false, vec![kind; rows.num_rows()], rows, shown.clone()))
     };
     Ok(TableDifference::new(sides, schema)
         .retractions_first()

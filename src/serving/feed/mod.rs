@@ -85,7 +85,11 @@ impl FeedRegistry {
         let tail = {
             let mut tails = self.tails.lock();
             tails.retain(|_, tail| tail.strong_count() > 0);
-            match tails.get(&relation).and_then(Weak::upgrade).filter(|tail| !tail.has_ended()) {
+            match tails
+                .get(&relation)
+                .and_then(Weak::upgrade)
+                .filter(|tail| tail.failure().is_none())
+            {
                 Some(tail) => tail,
                 None => {
                     let tail = Arc::new(FeedTail::new(
@@ -149,6 +153,7 @@ impl FeedRegistry {
             next: None,
             snapshot,
             missed: None,
+            is_in_gap: lineage.gap_around(position).is_some(),
             is_inside: delivered > 0,
             delivered,
             read: 0,
@@ -190,6 +195,8 @@ pub struct FeedSubscriber {
     snapshot: Option<BoxStream<'static, Result<RecordBatch>>>,
     /// Catch-up stream for evicted changes, and the epoch at which it ends.
     missed: Option<(Epoch, BoxStream<'static, Result<ChangeBatch>>)>,
+    /// It began inside a gap, so the shared commit that ends the gap does not fit its rows.
+    is_in_gap: bool,
     /// A commit is partly delivered.
     is_inside: bool,
     /// Rows of the commit after `position` that the client has.
@@ -219,8 +226,8 @@ impl FeedSubscriber {
     /// buffered changes and then the error.
     pub fn newest(&self) -> Result<Epoch> {
         self.tail
-            .reader()
-            .map(|reader| reader.epoch())
+            .lineage()
+            .map(|lineage| lineage.newest())
             .or_else(|error| if tail::is_gone(&error) { Ok(Epoch::MAX) } else { Err(error) })
     }
 
@@ -270,7 +277,11 @@ impl FeedSubscriber {
                 }
             }
             self.updates.borrow_and_update();
-            match self.tail.after(self.position, self.next)? {
+            let found = match self.is_in_gap {
+                true => TailLookup::Evicted,
+                false => self.tail.after(self.position, self.next)?,
+            };
+            match found {
                 TailLookup::Part(number, part) => {
                     self.next = Some(number + 1);
                     return Ok(self.deliver(part));
@@ -279,11 +290,12 @@ impl FeedSubscriber {
                     self.position = upto;
                     return Ok(FeedEvent::Progress);
                 }
-                TailLookup::CaughtUp(_) => {
+                TailLookup::Evicted if self.catch_up()? => {}
+                TailLookup::CaughtUp(_) | TailLookup::Evicted => {
+                    self.tail.failure().map_or(Ok(()), Err)?;
                     // The sender lives in the tail, which is held here.
                     let _ = self.updates.changed().await;
                 }
-                TailLookup::Evicted => self.catch_up()?,
             }
         }
     }
@@ -304,13 +316,15 @@ impl FeedSubscriber {
     }
 
     /// Reads evicted changes from the store. The work is in the stream, so a cancelled call does
-    /// not lose it.
-    fn catch_up(&mut self) -> Result<()> {
+    /// not lose it. Returns whether there is a commit to read.
+    fn catch_up(&mut self) -> Result<bool> {
         let lineage = self.tail.lineage()?;
-        self.missed = Some((lineage.current.epoch(), lineage.changes(self.position)?));
-        self.next = None;
-        self.read = 0;
-        Ok(())
+        (self.next, self.read) = (None, 0);
+        if lineage.newest() > self.position {
+            self.missed = Some((lineage.newest(), lineage.changes(self.position)?));
+            self.is_in_gap = false;
+        }
+        Ok(self.missed.is_some())
     }
 }
 

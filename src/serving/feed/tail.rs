@@ -184,8 +184,9 @@ impl FeedTail {
         }
     }
 
-    pub(super) fn has_ended(&self) -> bool {
-        self.recent.lock().end.is_some()
+    /// The error that has ended the feed.
+    pub(super) fn failure(&self) -> Option<Error> {
+        self.recent.lock().end.clone()
     }
 
     pub(super) fn end(&self, error: Error) {
@@ -197,7 +198,7 @@ impl FeedTail {
     async fn read_new_commits(&self) -> Result<()> {
         let lineage = self.lineage()?;
         let after = self.recent.lock().upto;
-        let upto = lineage.current.epoch();
+        let upto = lineage.newest();
         if upto <= after {
             return Ok(());
         }

@@ -78,6 +78,9 @@ pub(crate) fn swapped_jobs(committed: &Catalog, changes: &[CatalogChange]) -> BT
     };
     let relations = |change: &CatalogChange| match change {
         CatalogChange::Rewire { relation, graphs: Some(_) } => vec![relation.id],
+        CatalogChange::Handover(handover) => {
+            handover.predecessor.into_iter().flatten().chain([handover.job]).collect()
+        }
         CatalogChange::Supersede { pairs } => {
             // A lagging view commits nothing after its swap, so that need not wait for it.
             let is_current = |id: &ObjectId| !committed.lagging.contains_key(&(*id).into());

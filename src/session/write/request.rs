@@ -216,7 +216,9 @@ fn readable_epoch(session: &Session, receipt: &WriteReceipt) -> Option<Epoch> {
 }
 
 fn rewires(changes: &[CatalogChange]) -> bool {
-    changes.iter().any(|change| matches!(change, CatalogChange::Rewire { graphs: Some(_), .. }))
+    changes.iter().any(|change| {
+        matches!(change, CatalogChange::Rewire { graphs: Some(_), .. } | CatalogChange::Handover(_))
+    })
 }
 
 fn may_have_large_difference(frontend: &Frontend, changes: &[CatalogChange]) -> bool {

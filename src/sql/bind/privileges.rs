@@ -256,6 +256,8 @@ fn check_change(binder: &Binder<'_>, change: &CatalogChange) -> Result<()> {
         | CatalogChange::Store(_)
         | CatalogChange::Spend(_)
         | CatalogChange::Lag(_)
+        | CatalogChange::SetHolds(_)
+        | CatalogChange::Handover(_)
         | CatalogChange::ExpirePredecessors(_)
         | CatalogChange::Drop(_)
         | CatalogChange::Expect { .. }

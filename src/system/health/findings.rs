@@ -243,7 +243,7 @@ impl OwnFindings {
 
     fn add_damage(&mut self, catalog: &Catalog, version: &StoreVersion, now: u64) {
         for job in catalog.jobs.values().filter(|_| !version.damaged.is_empty()) {
-            let file = job.graph.tables.iter().find_map(|table| version.damage_of(table.id).next());
+            let file = job.table_ids().find_map(|table| version.damage_of(table).next());
             if file.is_some() {
                 self.add(
                     job.id,
@@ -288,8 +288,9 @@ impl OwnFindings {
             .values()
             .filter_map(|job| Some((job, catalog.relations.get(&job.id.into())?)))
         {
+            let displaced = catalog.displaced_column(relation);
             let (reason, since, error) =
-                match (&job.status, catalog.faults.get(&relation.id), meta_lost_at) {
+                match (&job.status, catalog.fault_of(relation.id), meta_lost_at) {
                     (JobStatus::Quarantined { reason }, ..) => {
                         (reason::QUARANTINED, durable_ms(job.id), Some(reason))
                     }
@@ -302,6 +303,7 @@ impl OwnFindings {
                     (_, Some(RelationFault::NeedsRebuild(_)), _) => {
                         (reason::NEEDS_REBUILD, now, None)
                     }
+                    _ if displaced.is_some() => (reason::RENAMED_COLUMN, now, displaced.as_ref()),
                     (.., Some(since)) => (reason::META_DOWN, since, None),
                     (JobStatus::Creating, ..) | (_, Some(RelationFault::Copying), _) => {
                         (reason::BACKFILL, relation.created_ms, None)
@@ -315,8 +317,13 @@ impl OwnFindings {
             self.add(
                 job.id,
                 HealthFinding {
-                    is_lower_bound: [reason::INCOMPLETE, reason::BACKFILL, reason::NEEDS_REBUILD]
-                        .contains(&reason),
+                    is_lower_bound: [
+                        reason::INCOMPLETE,
+                        reason::BACKFILL,
+                        reason::NEEDS_REBUILD,
+                        reason::RENAMED_COLUMN,
+                    ]
+                    .contains(&reason),
                     ..finding
                 },
             );

@@ -64,6 +64,7 @@ reasons! {
     QUARANTINED, "quarantined", Failed, "is quarantined", "Fix the cause, then run RECOVER.";
     DAMAGED, "damaged", Failed, "has a damaged file", "Put the file back from a copy and run VERIFY STORE, or run REPAIR.";
     NEEDS_REBUILD, "needs_rebuild", Failed, "may differ from its query", "Run REPAIR on it.";
+    RENAMED_COLUMN, "renamed_column", Failed, "reads a column that has lost its name to another", "Replace it, or apply its files, with the name of the column that it should read.";
     SINK_STOPPED, "sink_stopped", Failed, "has stopped", "Fix the cause, then run ALTER SINK ... RESUME.";
     DIVERGED, "sink_diverged", Failed, "no longer matches its target", "Create the sink again.";
     INCOMPLETE, "incomplete", Failed, "has missed upstream data", "Check eddy_catalog.cdc_tables, then run ALTER ... RESNAPSHOT.";

@@ -45,8 +45,7 @@ impl UsageCounters {
         for job in catalog.jobs.values() {
             let last = before.rows.get(&job.id.into()).copied().unwrap_or_default();
             let rows = stats.get(&job.id).map_or(last, |stats| (stats.rows_in, stats.rows_out));
-            let storage_bytes =
-                job.graph.tables.iter().filter_map(|table| sizes.get(&table.id)).sum();
+            let storage_bytes = job.table_ids().filter_map(|table| sizes.get(&table)).sum();
             let usage = JobUsage {
                 rows_in: rate(rows.0, last.0),
                 rows_out: rate(rows.1, last.1),

@@ -83,6 +83,7 @@ impl DdlRun<'_> {
         let transaction = random::next_u64();
         let mut new = create::new_relation(self.session, &successor)?;
         new.options.is_background = true;
+        create::keep_parallelism(self.session, &mut new, old.id);
         new.staging = Some(StagingOwner {
             node: frontend.node(),
             transaction,

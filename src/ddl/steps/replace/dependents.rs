@@ -3,6 +3,7 @@
 use eddyline_planner::rewire::{
     InputRewirer, RewireObstacle, StoredInput, has_same_state, is_same_plan,
 };
+use eddyline_planner::widening::StateWidening;
 use eddyline_protocol::catalog::{BoundInput, CatalogChange};
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::replacement::InputDifference;
@@ -18,13 +19,22 @@ use eddyline_sql::statement::{
 };
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// A dependent as it is after the swap.
 #[derive(Clone)]
 pub(super) struct KeptRelation {
-    relation: Relation,
-    graph: Option<FragmentGraph>,
+    pub relation: Relation,
+    pub graph: Option<FragmentGraph>,
+    /// Given if its state is converted to wider types.
+    pub widening: Option<StateWidening>,
+}
+
+impl KeptRelation {
+    fn new(relation: Relation, graph: Option<FragmentGraph>) -> Self {
+        KeptRelation { relation, graph, widening: None }
+    }
 }
 
 pub(super) type KeepOutcome = std::result::Result<KeptRelation, RewireObstacle>;
@@ -45,6 +55,8 @@ pub(super) struct ReplacementCatalogs {
     /// A kept index has the old rows until the commit, so later statements must not read it. After
     /// TRUNCATE, a new one costs nothing.
     rebuilds_indexes: bool,
+    /// The unused IDs for converted tables. If there are none, no state is converted.
+    pub spare_tables: Range<u32>,
 }
 
 impl ReplacementCatalogs {
@@ -55,6 +67,7 @@ impl ReplacementCatalogs {
             before,
             successors: BTreeMap::new(),
             root: replace.relations[0],
+            spare_tables: 0..0,
             rebuilds_indexes: !is_autocommit
                 || matches!(replace.successor, ReplacementDefinition::Table(_, None)),
             is_rewrite: matches!(replace.successor, ReplacementDefinition::Table(..)),
@@ -99,8 +112,9 @@ impl ReplacementCatalogs {
     /// Enters a kept dependent. Returns its change, if it has one.
     pub fn add_kept(&mut self, kept: KeptRelation) -> Option<CatalogChange> {
         self.after = self.with(&kept);
-        let KeptRelation { relation, graph } = kept;
+        let KeptRelation { relation, graph, widening } = kept;
         let old = self.before.relations.get(&relation.id)?.clone();
+        self.spare_tables.start += widening.map_or(0, |widening| widening.tables.len() as u32);
         if old.columns != relation.columns {
             self.note_successor(&old, &relation);
         }
@@ -142,7 +156,7 @@ impl ReplacementCatalogs {
     pub fn lost_changes(&self, relation: &Relation) -> Vec<LostState> {
         let pair = relation.subscription().and_then(|subscription| self.pair(subscription.of));
         Vec::from_iter(
-            pair.filter(|(old, new)| !old.feed_continues_in(new))
+            pair.filter(|(old, new)| !old.feed_continues_in(new) || self.is_converted(old.id))
                 .map(|_| LostState::RetainedChanges),
         )
     }
@@ -199,7 +213,7 @@ impl ReplacementCatalogs {
             ))));
         }
         if !is_affected {
-            return Ok(Ok(KeptRelation { relation: old.clone(), graph: None }));
+            return Ok(Ok(KeptRelation::new(old.clone(), None)));
         }
         if old.target_table() == Some(self.root) {
             let message = format!("cannot rewrite the table: sink {} writes into it", old.name);
@@ -218,8 +232,8 @@ impl ReplacementCatalogs {
             }
             relation.inputs.clear();
             return Ok(match job {
-                Some(job) => self.rewired(session, old, relation, job),
-                None => Ok(KeptRelation { relation, graph: None }),
+                Some(job) => self.rewired_or_widened(session, old, relation, job),
+                None => Ok(KeptRelation::new(relation, None)),
             });
         }
         // Its definition must stay valid, and its owner must not gain rows without the privilege to
@@ -242,10 +256,10 @@ impl ReplacementCatalogs {
             relation.inputs.clone_from(&replanned.relation.inputs);
         }
         Ok(match (job, inlined) {
-            (None, _) => Ok(KeptRelation {
-                relation: Relation { columns: replanned.relation.columns, ..relation },
-                graph: None,
-            }),
+            (None, _) => Ok(KeptRelation::new(
+                Relation { columns: replanned.relation.columns, ..relation },
+                None,
+            )),
             (Some(job), Some(sources)) if sources.0.kind() == RelationKind::Source => {
                 self.over_source(sources, relation, replanned, job)
             }
@@ -253,8 +267,20 @@ impl ReplacementCatalogs {
                 let part = if view.function().is_some() { "function" } else { "the query of view" };
                 Err(RewireObstacle::new(format!("{part} \"{}\" is part of its plan", view.name)))
             }
-            (Some(job), _) => self.rewired(session, old, relation, job),
+            (Some(job), Some(_)) => self.rewired(session, old, relation, job),
+            (Some(job), None) => self.rewired_or_widened(session, old, relation, job),
         })
+    }
+
+    fn rewired_or_widened(
+        &self,
+        session: &Session,
+        old: &Relation,
+        new: Relation,
+        job: &Job,
+    ) -> KeepOutcome {
+        let rewired = self.rewired(session, old, new.clone(), job);
+        rewired.or_else(|obstacle| self.widened(session, old, new, job).unwrap_or(Err(obstacle)))
     }
 
     /// A domain or composite type that a job casts to, and whose constraints call the replaced
@@ -324,7 +350,27 @@ impl ReplacementCatalogs {
                 old.name
             ))
         })?;
-        Ok(KeptRelation { relation, graph: Some(graph) })
+        Ok(KeptRelation::new(relation, Some(graph)))
+    }
+
+    /// A plan with the successors in the place of its inputs in some catalog.
+    pub fn rewire(
+        &self,
+        reader: &Relation,
+        mut graph: FragmentGraph,
+        inputs: &Catalog,
+        allows_widening: bool,
+    ) -> std::result::Result<FragmentGraph, RewireObstacle> {
+        for (from, to) in
+            self.successors.iter().filter(|(from, _)| reader.depends_on.contains(from))
+        {
+            if let Some((old, new)) =
+                StoredInput::of(inputs, *from).zip(StoredInput::of(&self.after, *to))
+            {
+                InputRewirer { reader, old, new, allows_widening }.rewire(&mut graph)?;
+            }
+        }
+        Ok(graph)
     }
 
     fn rewired(
@@ -335,18 +381,8 @@ impl ReplacementCatalogs {
         job: &Job,
     ) -> KeepOutcome {
         check_running(job)?;
-        let rewire = |mut graph: FragmentGraph, inputs: &Catalog| {
-            for (from, to) in
-                self.successors.iter().filter(|(from, _)| old.depends_on.contains(from))
-            {
-                if let Some((from, to)) =
-                    StoredInput::of(inputs, *from).zip(StoredInput::of(&self.after, *to))
-                {
-                    InputRewirer { reader: old, old: from, new: to }.rewire(&mut graph)?;
-                }
-            }
-            Ok::<_, RewireObstacle>(graph)
-        };
+        let rewire =
+            |graph: FragmentGraph, inputs: &Catalog| self.rewire(old, graph, inputs, false);
         let graph = match rewire(FragmentGraph::clone(&job.graph), &self.before) {
             // The plan is valid for NULLs if the planner makes the same one for them.
             Err(obstacle) if obstacle.is_nullability => {
@@ -369,7 +405,7 @@ impl ReplacementCatalogs {
             }
             rewired => rewired?,
         };
-        let kept = KeptRelation { relation, graph: Some(graph) };
+        let kept = KeptRelation::new(relation, Some(graph));
         if kept.relation.columns != old.columns {
             self.check_readers(session, &kept)?;
         }
@@ -402,7 +438,7 @@ impl ReplacementCatalogs {
     }
 }
 
-fn check_running(job: &Job) -> std::result::Result<(), RewireObstacle> {
+pub(super) fn check_running(job: &Job) -> std::result::Result<(), RewireObstacle> {
     if job.status == JobStatus::Running {
         Ok(())
     } else {
@@ -435,7 +471,7 @@ fn plan(
     plan_with(session, catalog, relation, checks_privileges, |binder| binder)
 }
 
-fn plan_with(
+pub(super) fn plan_with(
     session: &Session,
     catalog: &Catalog,
     relation: &Relation,

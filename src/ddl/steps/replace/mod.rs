@@ -2,7 +2,7 @@
 //! swapped in at commit.
 //!
 //! `plan` decides what happens to each relation, and `dependents` whether one can keep running.
-//! `catch_up` waits for sources and sinks, and `background` finishes a replacement that no statement
+//! `widening` converts its state, and `resend` hands a sink's keys to its successor. `catch_up` waits for sources and sinks, and `background` finishes a replacement that no statement
 //! waits for. Decision 0038 has the reasons.
 
 pub(crate) mod background;
@@ -10,8 +10,10 @@ pub(super) mod catch_up;
 mod dependents;
 pub(crate) mod plan;
 mod resend;
+mod widening;
 
 use super::DdlRun;
+use super::create::SuccessorOptions;
 use crate::capture;
 use dependents::KeptRelation;
 use eddyline_planner::rewire::RewireObstacle;
@@ -23,12 +25,15 @@ use eddyline_session::outcome::{Notice, StatementOutcome};
 use eddyline_session::replacement::ObjectEffect;
 use eddyline_session::session::Session;
 use eddyline_session::write::constraints;
-use eddyline_sql::statement::{DdlStatement, DdlStep, ReplaceRelations, ReplacementDefinition};
+use eddyline_sql::statement::{
+    CreateRelation, DdlStatement, DdlStep, ReplaceRelations, ReplacementDefinition,
+};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use plan::{
     Decision, ReplacementOptions, ReplacementPlan, ReplacementPlanner, Successor, check_losses,
     plan_replacement,
 };
+use resend::SinkSuccession;
 use std::sync::Arc;
 
 /// Rebuilds relations of the session's database from their definitions.
@@ -101,7 +106,7 @@ impl DdlRun<'_> {
                     "background_ddl has no effect inside a transaction block",
                 ));
             }
-            Box::pin(self.swap(replace)).await?
+            Box::pin(self.swap(replace, plan.options)).await?
         };
         if matches!(replace.successor, ReplacementDefinition::Table(..)) {
             self.new_table = pairs[0].1;
@@ -118,6 +123,7 @@ impl DdlRun<'_> {
         ReplacementOptions {
             is_autocommit: self.is_autocommit,
             resends_upserts: self.resends_upserts,
+            widens_state: false,
         }
     }
 
@@ -131,7 +137,7 @@ impl DdlRun<'_> {
 
     /// Shows the later statements of a dry run what a plan would leave.
     fn preview(&mut self, plan: ReplacementPlan) -> Result<SwapOutcome> {
-        let ReplacementPlan { effects, notices, committed, changes, pairs } = plan;
+        let ReplacementPlan { effects, notices, committed, changes, pairs, .. } = plan;
         self.session.view.edit_simulated(|catalog| *catalog = Arc::unwrap_or_clone(committed));
         changes.into_iter().try_for_each(|change| self.session.view.push(change))?;
         self.notices.extend(notices);
@@ -139,9 +145,12 @@ impl DdlRun<'_> {
     }
 
     /// Builds what must be built, and adds the swap to the transaction.
-    async fn swap(&mut self, replace: &ReplaceRelations) -> Result<SwapOutcome> {
-        let mut planner =
-            ReplacementPlanner::new(self.session, replace, self.replacement_options());
+    async fn swap(
+        &mut self,
+        replace: &ReplaceRelations,
+        options: ReplacementOptions,
+    ) -> Result<SwapOutcome> {
+        let mut planner = ReplacementPlanner::new(self.session, replace, options);
         for old in planner.relations() {
             let successor = match planner.decide(self.session, &old)? {
                 Decision::DropRetired => {
@@ -170,6 +179,11 @@ impl DdlRun<'_> {
         old: &Relation,
         kept: KeptRelation,
     ) -> Result<Option<RewireObstacle>> {
+        if kept.widening.as_ref().is_some_and(|widening| widening.may_have_overflowed)
+            && capture::has_error_records(&self.session.frontend, old.id).await?
+        {
+            return Ok(Some(RewireObstacle::new("some of its rows have failed in the old types")));
+        }
         let differences = planner.catalogs.differences(&kept);
         let checked = catch_up::check_differences(
             self.session,
@@ -181,9 +195,31 @@ impl DdlRun<'_> {
         if let Err(obstacle) = checked.await? {
             return Ok(Some(obstacle));
         }
-        let repeating = catch_up::repeated_lookups(self.session, old.id, &differences, self.cancel);
+        // In a table that follows its source, they are that source's own updates.
+        let updates = if self.resends_upserts { &[][..] } else { &differences };
+        let repeating = catch_up::repeated_lookups(self.session, old.id, updates, self.cancel);
         planner.keep(old, kept, repeating.await?);
         Ok(None)
+    }
+
+    async fn stage_successor(
+        &mut self,
+        planner: &ReplacementPlanner<'_>,
+        old: &Relation,
+        create: &CreateRelation,
+        succession: Option<SinkSuccession>,
+    ) -> Result<ObjectId> {
+        let mut predecessor = None;
+        if let Some(succession) = succession {
+            predecessor = Some([old.id, succession.stage_view(self.session, self.cancel).await?]);
+        }
+        let successor = SuccessorOptions {
+            replaces: PendingReplacement { old: old.id, allows_loss: false },
+            spare_tables: planner.spare_tables(),
+            pending: planner.pending_changes(),
+            predecessor,
+        };
+        self.build(create, Some(successor)).await
     }
 
     async fn build_successor(
@@ -192,25 +228,33 @@ impl DdlRun<'_> {
         old: &Relation,
         mut successor: Successor,
     ) -> Result<()> {
-        if planner.may_resend()
-            && resend::keeps_keys(self.session, &planner.catalogs, old, self.cancel).await?
+        let definition = successor.definition.clone();
+        let create = match successor.staged() {
+            Some(_) => None,
+            None => Some(planner.bind_successor(self.session, old, definition.as_ref())?),
+        };
+        let is_named = matches!(definition, Some(ReplacementDefinition::Statement(_)));
+        let mut succession = create.as_ref().and_then(|create| {
+            SinkSuccession::of(self.session, old.id, create)
+                .filter(|succession| !is_named || succession.has_target(&create.relation))
+        });
+        if let Some(keys) = &succession
+            && !keys.keeps_keys(self.session, self.cancel).await?
         {
+            succession = None;
+        }
+        if planner.may_resend() && succession.is_some() {
             successor.keep_position();
         }
         // A dependent that loses its position anyway needs `allow_state_loss` instead.
         let loses_position =
             planner.is_at_dependent() && successor.effect.lost.contains(&LostState::SinkPosition);
         let staged = successor.staged();
-        let Successor { effect, definition } = successor;
-        planner.effects.push(effect);
+        planner.effects.push(successor.effect);
         self.check_allowed(&planner.effects)?;
-        let id = match staged {
-            Some(id) => id,
-            None => {
-                let create = planner.bind_successor(self.session, old, definition.as_ref())?;
-                self.build(&create, Some(PendingReplacement { old: old.id, allows_loss: false }))
-                    .await?
-            }
+        let id = match create {
+            Some(create) => self.stage_successor(planner, old, &create, succession).await?,
+            None => staged.unwrap_or_default(),
         };
         if let Some(ReplacementDefinition::Table(_, load)) = &definition {
             constraints::check_deferred(self.session, Some(old.id), self.cancel).await?;

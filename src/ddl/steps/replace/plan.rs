@@ -5,8 +5,9 @@
 //! takes the same decisions from a [`ReplacementPlanner`], one at a time, because each plan needs
 //! the IDs that meta gave to the successors before it.
 
+use super::catch_up;
 use super::dependents::{self, KeptRelation, ReplacementCatalogs, created};
-use super::{catch_up, resend};
+use super::resend::SinkSuccession;
 use crate::steps::create::new_relation;
 use eddyline_planner::rewire::{RewireObstacle, irrecoverable_state};
 use eddyline_protocol::catalog::CatalogChange;
@@ -32,6 +33,8 @@ pub(crate) struct ReplacementOptions {
     pub is_autocommit: bool,
     /// An upsert sink may deliver its rows again in place of keeping its position.
     pub resends_upserts: bool,
+    /// Dependents may keep their state in wider types.
+    pub widens_state: bool,
 }
 
 pub(crate) struct ReplacementPlan {
@@ -43,10 +46,26 @@ pub(crate) struct ReplacementPlan {
     pub changes: Vec<CatalogChange>,
     /// Each replaced relation and its successor, beginning with the one that the statement names.
     pub pairs: Vec<(ObjectId, ObjectId)>,
+    /// Those that it was made with.
+    pub options: ReplacementOptions,
 }
 
 /// Plans a replacement in a session's catalog. Fails if binding or meta would refuse it.
 pub(crate) fn plan_replacement(
+    session: &Session,
+    replace: &ReplaceRelations,
+    options: ReplacementOptions,
+) -> Result<ReplacementPlan> {
+    // Converted rows exist only after the commit, so no later statement may read them.
+    let widens_state = options.is_autocommit
+        && matches!(replace.successor, ReplacementDefinition::Table(..))
+        && !session.catalog().is_upgrading();
+    let widening = widens_state
+        .then(|| plan_with(session, replace, ReplacementOptions { widens_state, ..options }));
+    widening.and_then(Result::ok).map_or_else(|| plan_with(session, replace, options), Ok)
+}
+
+fn plan_with(
     session: &Session,
     replace: &ReplaceRelations,
     options: ReplacementOptions,
@@ -68,14 +87,14 @@ pub(crate) fn plan_replacement(
             }
             Decision::Build(successor) => successor,
         };
-        if planner.may_resend() && resend::may_keep_keys(session, &planner.catalogs, &old) {
-            successor.keep_position();
-        }
         let id = match successor.staged() {
             Some(id) => id,
             None => {
                 let create =
                     planner.bind_successor(session, &old, successor.definition.as_ref())?;
+                if planner.may_resend() && SinkSuccession::of(session, old.id, &create).is_some() {
+                    successor.keep_position();
+                }
                 notices.extend(create.notices.iter().map(Notice::notice));
                 let (with_successor, id) =
                     preview_relation(&committed, &staged(session, &create)?)?;
@@ -89,7 +108,14 @@ pub(crate) fn plan_replacement(
     draft.extend(planner.take_swap());
     preview_catalog(&committed, &draft)?;
     let ReplacementPlanner { effects, pairs, .. } = planner;
-    Ok(ReplacementPlan { effects, notices, committed, changes: draft.split_off(earlier), pairs })
+    Ok(ReplacementPlan {
+        effects,
+        notices,
+        committed,
+        changes: draft.split_off(earlier),
+        pairs,
+        options,
+    })
 }
 
 fn staged(session: &Session, create: &CreateRelation) -> Result<NewRelation> {
@@ -180,6 +206,17 @@ impl<'a> ReplacementPlanner<'a> {
         !self.pairs.is_empty()
     }
 
+    /// The IDs that the next successor must reserve for converted tables.
+    pub fn spare_tables(&self) -> u32 {
+        let jobs = self
+            .replace
+            .relations
+            .iter()
+            .filter_map(|id| self.catalogs.before.jobs.get(&(*id).into()));
+        let reserves = self.options.widens_state && !self.is_at_dependent();
+        jobs.filter(|_| reserves).map(|job| job.graph.tables.len() as u32).sum()
+    }
+
     /// Whether the next relation may deliver its rows again, if it is an upsert sink.
     pub fn may_resend(&self) -> bool {
         self.options.resends_upserts && self.is_at_dependent()
@@ -238,6 +275,12 @@ impl<'a> ReplacementPlanner<'a> {
         old: &Relation,
         definition: Option<&ReplacementDefinition>,
     ) -> Result<CreateRelation> {
+        if old.has_job() && self.catalogs.reads_converted(old) {
+            let message = format!("\"{}\" cannot be rebuilt while its input is widened", old.name);
+            return Err(
+                Error::user(SqlState::DEPENDENT_OBJECTS, message).with_hint("Drop it first.")
+            );
+        }
         let mut create = match definition {
             Some(ReplacementDefinition::Table(create, _)) => CreateRelation::clone(create),
             Some(ReplacementDefinition::Statement(parsed)) => created(
@@ -295,6 +338,11 @@ impl<'a> ReplacementPlanner<'a> {
         id: ObjectId,
     ) -> Result<Option<Notice>> {
         self.catalogs.add_successor(stored, old, id)?;
+        let tables = stored.jobs.get(&id.into()).into_iter().flat_map(|job| &job.graph.tables);
+        if let Some(last) = tables.map(|table| table.id.0).max().filter(|_| !self.is_at_dependent())
+        {
+            self.catalogs.spare_tables = last + 1..last + 1 + self.spare_tables();
+        }
         self.pairs.push((old.id, id));
         let is_paused =
             |relation: &Relation| relation.spec().is_some_and(eddyline_connect::is_paused);
@@ -306,6 +354,11 @@ impl<'a> ReplacementPlanner<'a> {
             old.name
         );
         Ok(resumes.then(|| Notice::warning("01000", message)))
+    }
+
+    /// The changes that the transaction gets at the swap, so far.
+    pub fn pending_changes(&self) -> &[CatalogChange] {
+        &self.rewired
     }
 
     /// The changes that put the successors in the place of the old relations.

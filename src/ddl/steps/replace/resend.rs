@@ -1,135 +1,157 @@
-//! Decides whether an upsert sink can be rebuilt without loss. Its successor deletes nothing, so it
-//! must have the same keys.
+//! Lets the successor of an upsert sink leave exactly its own rows in the target.
+//!
+//! It delivers all of them again, and deletes the keys that only its predecessor had. A staged view
+//! of the predecessor's query keeps those until the swap.
 
-use super::dependents::ReplacementCatalogs;
-use arrow::array::RecordBatch;
-use eddyline_protocol::plan::SinkMode;
-use eddyline_protocol::{Catalog, ColumnDef, FragmentGraph, JobStatus, OperatorKind, Relation};
+use super::dependents::created;
+use crate::steps::create::{create_on_nodes, new_relation};
+use eddyline_env::random;
+use eddyline_protocol::plan::{SinkMode, SinkNode};
+use eddyline_protocol::staging::StagingOwner;
+use eddyline_protocol::{
+    Catalog, ColumnDef, FragmentGraph, FragmentHead, JobStatus, OperatorKind, Relation,
+};
+use eddyline_raft_meta::command::NewRelation;
 use eddyline_serving::{CancelToken, QueryRun};
 use eddyline_session::prepared::BindEnvironment;
-use eddyline_session::run::copy::quoted;
 use eddyline_session::session::Session;
-use eddyline_session::write::commit;
-use eddyline_session::write::pin;
-use eddyline_sql::statement::{BoundStatement, SelectQuery};
-use eddyline_types::{Result, sql_types};
+use eddyline_session::statement::SessionStatement;
+use eddyline_session::write::{commit, pin};
+use eddyline_sql::statement::{BoundStatement, CreateRelation};
+use eddyline_types::sql_types::{holds, sql_name};
+use eddyline_types::{Error, ObjectId, Result};
 use futures::TryStreamExt;
+use std::sync::Arc;
 
-/// The key columns of an upsert sink.
-fn upsert_key(graph: &FragmentGraph) -> Option<Vec<ColumnDef>> {
-    let sink = graph
+fn sink_node(graph: &FragmentGraph) -> Option<&SinkNode> {
+    graph
         .operators()
-        .find_map(|kind| if let OperatorKind::Sink(sink) = kind { Some(sink) } else { None })?;
-    sink.log.as_ref().filter(|log| log.mode == SinkMode::Upserts)?;
-    sink.key.iter().map(|at| sink.spec.columns.get(*at).cloned()).collect()
+        .find_map(|kind| if let OperatorKind::Sink(sink) = kind { Some(&**sink) } else { None })
 }
 
-/// A query for a digest of a sink's keys, converted to these types.
-fn key_digest(
-    session: &Session,
-    catalog: &Catalog,
-    sink: &Relation,
-    key: &[ColumnDef],
-) -> Option<SelectQuery> {
-    let value = |column: &ColumnDef| {
-        format!(
-            "md5({}::{}::text)",
-            quoted(&column.name),
-            sql_types::sql_name(&column.ty.data_type)
-        )
+/// Whether the target of a sink takes the keys of another plan for the same ones. True without a sink.
+pub(super) fn has_same_identity(old: &FragmentGraph, new: &FragmentGraph) -> bool {
+    let identity = |sink: &SinkNode| {
+        let of_column = |column: &ColumnDef| {
+            // A database converts keys to its own types. Elsewhere their encoding identifies them.
+            let is_free = sink.spec.writes_table()
+                || column.ty.data_type.is_integer() && sink.spec.encode == "json";
+            (column.name.clone(), (!is_free).then(|| column.ty.data_type.clone()))
+        };
+        Vec::from_iter(sink.key.iter().map(|at| sink.spec.columns.get(*at).map(of_column)))
     };
-    let values = key.iter().map(value).collect::<Vec<_>>().join(", ");
-    let columns = sink
-        .spec()?
-        .columns
-        .iter()
-        .map(|column| quoted(&column.name))
-        .collect::<Vec<_>>()
-        .join(", ");
-    let hash =
-        format!("translate(left(md5(concat({values})), 18), 'abcdef', '012345')::numeric(38, 0)");
-    let sql = format!("SELECT count(*), sum({hash}) FROM ({}\n) keys({columns})", sink.query()?);
-    match BindEnvironment::for_relation(session, catalog.clone(), sink)
-        .bind(&session.parse(&sql).ok()?.pop()?)
-        .ok()?
-        .as_ref()
-    {
-        BoundStatement::Query(select) if select.embeddings.is_empty() => {
-            Some(SelectQuery::clone(select))
-        }
-        _ => None,
+    sink_node(old).map(identity) == sink_node(new).map(identity)
+}
+
+/// A running upsert sink whose successor can take over its keys.
+pub(super) struct SinkSuccession {
+    /// As committed: the sink has seen none of its transaction's changes.
+    catalog: Arc<Catalog>,
+    sink: Arc<Relation>,
+    /// Conditions for the keys that their new types would change.
+    changed_keys: Vec<String>,
+}
+
+impl SinkSuccession {
+    /// Judges by the definitions alone.
+    pub fn of(session: &Session, old: ObjectId, new: &CreateRelation) -> Option<Self> {
+        let catalog = session.frontend.catalog().projected(session.database());
+        let sink =
+            catalog.relations.get(&old).filter(|_| !catalog.faults.contains_key(&old))?.clone();
+        // A quarantined sink has missed deletes, so its target may have more keys than its query.
+        let job = catalog.jobs.get(&old.into()).filter(|job| job.status == JobStatus::Running)?;
+        let graphs = [job.graph.as_ref(), new.graph.as_ref()?];
+        // A backfill gives all rows only if it waits for no source and no model.
+        let is_complete = |graph: &FragmentGraph| {
+            let upserts = |log: &eddyline_protocol::plan::SinkLog| log.mode == SinkMode::Upserts;
+            sink_node(graph).is_some_and(|sink| sink.log.as_ref().is_some_and(upserts))
+                && !graph.fragments.iter().any(|of| matches!(of.head, FragmentHead::Source { .. }))
+                && graph.external_calls().next().is_none()
+        };
+        let [Some(before), Some(after)] = graphs.map(sink_node) else { return None };
+        let changed_key = |(old, new): (&usize, &usize)| {
+            let [from, to] =
+                [&before.spec.columns[*old], &after.spec.columns[*new]].map(|of| &of.ty.data_type);
+            (!holds(to, from))
+                .then(|| format!("c{old}::{}::{} <> c{old}", sql_name(to), sql_name(from)))
+        };
+        let changed_keys = before.key.iter().zip(&after.key).filter_map(changed_key).collect();
+        let is_possible = !catalog.is_upgrading()
+            && graphs.into_iter().all(is_complete)
+            && has_same_identity(graphs[0], graphs[1]);
+        is_possible.then(|| SinkSuccession { catalog: catalog.clone(), sink, changed_keys })
     }
-}
 
-/// The digests of the keys before and after; `None` if the target would not recognize the new keys
-/// as the old ones.
-fn key_digests(
-    session: &Session,
-    catalogs: &ReplacementCatalogs,
-    sink: &Relation,
-) -> Option<[SelectQuery; 2]> {
-    let spec = sink.spec().filter(|_| !catalogs.before.faults.contains_key(&sink.id))?;
-    // A quarantined sink has missed deletes, so its target may have more keys than its query.
-    let job = catalogs
-        .before
-        .jobs
-        .get(&sink.id.into())
-        .filter(|job| !matches!(job.status, JobStatus::Quarantined { .. }))?;
-    let old = upsert_key(&job.graph)?;
-    let new = upsert_key(&catalogs.rebuild(session, sink).ok()?.graph?)?;
-    // A database converts keys to its own types. Elsewhere their encoding identifies them.
-    let converts = spec.writes_table();
-    let identity = |column: &ColumnDef| {
-        let is_same_text = column.ty.data_type.is_integer() && spec.encode == "json";
-        (column.name.clone(), (!converts && !is_same_text).then(|| column.ty.data_type.clone()))
-    };
-    old.iter().map(identity).eq(new.iter().map(identity)).then_some(())?;
-    // The old keys stay as they are unless the new type holds them, so that rounding shows as a
-    // difference.
-    let common = Vec::from_iter(old.into_iter().zip(new).map(|(old, new)| {
-        if sql_types::holds(&new.ty.data_type, &old.ty.data_type) { new } else { old }
-    }));
-    Some([
-        key_digest(session, &catalogs.before, sink, &common)?,
-        key_digest(session, &catalogs.after, &catalogs.redirected(sink), &common)?,
-    ])
-}
+    /// Whether a new definition names the same target.
+    pub fn has_target(&self, new: &Relation) -> bool {
+        self.sink.spec().zip(new.spec()).is_some_and(|(old, new)| {
+            (&old.format, &old.encode, &old.encode_options)
+                == (&new.format, &new.encode, &new.encode_options)
+                && eddyline_connect::has_same_target(old, new)
+        })
+    }
 
-/// Whether the definitions allow what [`keeps_keys`] checks in the rows.
-pub(super) fn may_keep_keys(
-    session: &Session,
-    catalogs: &ReplacementCatalogs,
-    sink: &Relation,
-) -> bool {
-    key_digests(session, catalogs, sink).is_some()
-}
+    fn binder<'a>(&'a self, session: &'a Session) -> BindEnvironment<'a> {
+        let mut catalog = Catalog::clone(&self.catalog);
+        // The sink reads all of this already.
+        catalog.roles.values_mut().for_each(|role| role.is_ordinary = false);
+        BindEnvironment::for_relation(session, catalog, &self.sink)
+    }
 
-/// Whether a relation is an upsert sink that has the same keys over its replaced inputs.
-pub(super) async fn keeps_keys(
-    session: &Session,
-    catalogs: &ReplacementCatalogs,
-    sink: &Relation,
-    cancel: &CancelToken,
-) -> Result<bool> {
-    let Some(sides) = key_digests(session, catalogs, sink) else { return Ok(false) };
+    /// A statement around the sink's query, whose columns are `c0`, `c1`, ...
+    fn statement(&self, session: &Session, start: &str, end: &str) -> Result<SessionStatement> {
+        let (Some(query), Some(spec)) = (self.sink.query(), self.sink.spec()) else {
+            return Err(Error::internal("a sink has no query"));
+        };
+        let columns = Vec::from_iter((0..spec.columns.len()).map(|at| format!("c{at}"))).join(", ");
+        let sql = format!("{start} SELECT * FROM ({query}\n) delivered({columns}) {end}");
+        session.parse(&sql)?.pop().ok_or_else(|| Error::internal("an empty statement"))
+    }
 
-    commit::flush(session, cancel).await?;
-    let point = pin::latest(session, &[sides[0].reads.as_slice(), &sides[1].reads].concat())?;
-    let mut digests = Vec::new();
-    for side in &sides {
+    /// Whether each of today's keys is the same in its new type.
+    pub async fn keeps_keys(&self, session: &Session, cancel: &CancelToken) -> Result<bool> {
+        if self.changed_keys.is_empty() {
+            return Ok(true);
+        }
+        let condition = format!("WHERE {} LIMIT 1", self.changed_keys.join(" OR "));
+        let bound = self.binder(session).bind(&self.statement(session, "", &condition)?);
+        let Ok(BoundStatement::Query(select)) = bound.as_deref() else { return Ok(false) };
+        commit::flush(session, cancel).await?;
+        let point = pin::latest(session, &select.reads)?;
         let run = QueryRun {
-            query: &side.query,
+            query: &select.query,
             parameters: &[],
             cancel,
             optimize: true,
             without_rule: "",
             profile: None,
         };
-        let batches: Vec<RecordBatch> =
-            session.frontend.serving().query(&point, run).await?.rows.try_collect().await?;
-        digests.push(
-            batches.iter().find(|batch| batch.num_rows() > 0).map(|batch| batch.columns().to_vec()),
-        );
+        let has_row = async {
+            let rows = session.frontend.serving().query(&point, run).await?.rows;
+            rows.try_any(|rows| async move { rows.num_rows() > 0 }).await
+        };
+        match has_row.await {
+            Err(error) if error.sqlstate().0.starts_with("22") => Ok(false),
+            found => Ok(!found?),
+        }
     }
-    Ok(digests[0] == digests[1])
+
+    /// Builds the view of the predecessor's rows. The end of the transaction discards it.
+    pub async fn stage_view(
+        &self,
+        session: &mut Session,
+        cancel: &CancelToken,
+    ) -> Result<ObjectId> {
+        let start = format!("CREATE MATERIALIZED VIEW eddyline_delivered_{} AS", self.sink.id);
+        let create = created(&self.binder(session), &self.statement(session, &start, "")?)?;
+        let staging = StagingOwner {
+            node: session.frontend.node(),
+            transaction: *session.transaction.staging.get_or_insert_with(random::next_u64),
+            secrets: Default::default(),
+            replaces: None,
+        };
+        let new = NewRelation { staging: Some(staging), ..new_relation(session, &create)? };
+        let coordinator = session.frontend.coordinator();
+        cancel.race(create_on_nodes(&**coordinator, random::next_u64(), &new, cancel)).await
+    }
 }

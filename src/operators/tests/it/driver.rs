@@ -348,6 +348,7 @@ impl OperatorDriver {
             term: 1,
             kind,
             mutation: None,
+            held: Vec::new(),
         }
     }
 

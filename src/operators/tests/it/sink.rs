@@ -54,6 +54,7 @@ fn a_large_backlog_is_deleted_in_parts_without_further_input() {
             term: 1,
             kind,
             mutation: None,
+            held: Vec::new(),
         };
         writer.barrier(&barrier, &mut cx).unwrap();
         progress.delivered.store(ROWS as i64, Ordering::Relaxed);

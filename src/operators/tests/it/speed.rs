@@ -86,6 +86,7 @@ impl BenchmarkRun {
             term: 1,
             kind,
             mutation: None,
+            held: Vec::new(),
         };
         self.operator.barrier(&barrier, &mut self.cx).unwrap();
         self.drain();

@@ -8,8 +8,7 @@ use datafusion::logical_expr::Volatility;
 use eddyline_protocol::ColumnType;
 use eddyline_protocol::catalog::IdentityGeneration;
 use eddyline_protocol::cdc::INCLUDE_TIMESTAMP;
-use eddyline_protocol::plan::EdgeFrom;
-use eddyline_protocol::{ColumnDef, ConnectorSpec, Edge, FragmentHead, Relation, initial_default};
+use eddyline_protocol::{ColumnDef, ConnectorSpec, Relation, initial_default};
 use eddyline_sql::bind::Binder;
 use eddyline_sql::bind::column_values::evaluate_once;
 use eddyline_sql::bind::dml::{self, numbering};
@@ -74,6 +73,9 @@ impl AlterTableBinder<'_, '_> {
         }
         if column.required && !is_computed {
             self.validate(ValidationRule::NotNull(position));
+        }
+        if !self.binder.context.catalog.is_upgrading() {
+            cdc::keep_identities(&mut self.new);
         }
         self.new.columns.push(column);
         tree.numbered.iter().try_for_each(|numbered| self.number(position, numbered)).map(|()| true)
@@ -237,31 +239,10 @@ impl AlterTableBinder<'_, '_> {
         let mut catalog = known.clone();
         catalog.relations.insert(self.new.id, Arc::new(table));
         let context = BindContext { catalog: &catalog, ..self.binder.context };
-        let output = known
-            .jobs
-            .get(&self.new.id.into())
-            .and_then(|job| job.graph.output)
-            .map(EdgeFrom::Fragment);
-        let runs_over = |reader: &Relation| {
-            let Some(job) = known.jobs.get(&reader.id.into()) else { return false };
-            let scans = |head: &FragmentHead| matches!(head, FragmentHead::Backfill { upstream, columns, .. } if *upstream == self.new.id && columns.contains(&position));
-            // A backfill's edge carries all columns; its head lists those that it uses.
-            let takes_all = |e: &Edge| {
-                job.graph
-                    .fragments
-                    .iter()
-                    .any(|f| f.id == e.to && matches!(f.head, FragmentHead::Backfill { .. }))
-            };
-            job.graph
-                .edges
-                .iter()
-                .any(|e| Some(e.from) == output && e.columns.contains(&position) && !takes_all(e))
-                || job.graph.fragments.iter().any(|f| scans(&f.head))
-        };
         let needs = |reader: &&Arc<Relation>| {
             let planner = Binder::new(self.binder.parsed, &context, &[], false);
             reader.function().is_some_and(|f| !functions::still_binds(&planner, f))
-                || runs_over(reader)
+                || known.runs_over(reader.id, self.new.id, position)
                 || reader
                     .spec()
                     .and_then(ConnectorSpec::target_table)

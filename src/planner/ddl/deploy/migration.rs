@@ -6,8 +6,10 @@ use super::files::UNSET;
 use super::{DefinitionReader, ObjectDefinition, is_same_sql, literal, tokens};
 use crate::ddl::current_names::has_plan_of;
 use crate::ddl::time::is_time_option;
-use eddyline_protocol::{ConnectorSpec, Relation};
+use eddyline_protocol::catalog::BoundInput;
+use eddyline_protocol::{ColumnType, ConnectorSpec, Relation};
 use eddyline_types::identifier::quote_ident;
+use eddyline_types::sql_types::holds;
 use eddyline_types::{Error, Result, SqlState, SqlType};
 use sqlparser::tokenizer::Token;
 use std::collections::{BTreeMap, BTreeSet};
@@ -287,6 +289,21 @@ impl ObjectDefinition {
         }
     }
 
+    /// A captured table cannot refuse a value, so it has NULL for one that does not fit.
+    fn narrows_captured(&self, old: &ObjectDefinition, name: &str) -> bool {
+        let type_in = |of: &ObjectDefinition| {
+            let table = of.relation.as_ref().filter(|table| table.cdc_source().is_some())?;
+            let mut columns = table.columns.iter().filter(|column| !column.hidden);
+            Some(columns.find(|column| quote_ident(&column.name) == name)?.ty.clone())
+        };
+        type_in(old).zip(type_in(self)).is_some_and(|(old, new)| {
+            let whole =
+                |of: &ColumnType| of.numeric_modifier().map(|(all, scale)| all as i16 - scale);
+            !holds(&new.data_type, &old.data_type)
+                || whole(&new).is_some_and(|new| whole(&old).is_some_and(|old| new < old))
+        })
+    }
+
     /// Columns are matched by name, so their order does not count.
     fn column_changes(&self, old: &ObjectDefinition) -> Result<Vec<MigrationStep>> {
         let mut steps = Vec::new();
@@ -306,8 +323,9 @@ impl ObjectDefinition {
                 steps.extend(is_outdated.then(|| {
                     self.alter(MigrationPhase::Define, &format!("ALTER COLUMN {name} DROP DEFAULT"))
                 }));
-                let loses = (!is_lossless(&was.data_type, &column.data_type))
-                    .then_some("what the column's new type cannot hold");
+                let loses = (!is_lossless(&was.data_type, &column.data_type)
+                    || self.narrows_captured(old, name))
+                .then_some("what the column's new type cannot hold");
                 steps.push(MigrationStep {
                     loses,
                     ..self.alter(
@@ -411,6 +429,21 @@ impl ObjectDefinition {
 }
 
 impl DefinitionReader<'_> {
+    /// Whether the columns that a relation was bound to have their names, and are the first of those
+    /// that the files give its inputs.
+    fn has_same_columns(&self, existing: &Relation, wanted: &ObjectDefinition) -> bool {
+        let wanted = wanted.relation.iter().flat_map(|of| &of.inputs);
+        existing.inputs.iter().all(|old| {
+            let Some(now) = self.catalog.relations.get(&old.id) else { return true };
+            let names =
+                |of: &BoundInput| Vec::from_iter(of.columns.iter().map(|(name, _)| name.clone()));
+            let mut same =
+                wanted.clone().filter(|new| (&new.schema, &new.name) == (&old.schema, &old.name));
+            old.displaced_in(now).next().is_none()
+                && same.all(|new| names(new).starts_with(&names(old)))
+        })
+    }
+
     /// The definition that a wanted one is compared with.
     ///
     /// If its text is unchanged and only a `*` stands for more columns today, a relation with state
@@ -420,13 +453,19 @@ impl DefinitionReader<'_> {
         existing: &Arc<Relation>,
         wanted: &ObjectDefinition,
     ) -> Result<ObjectDefinition> {
-        if !crate::rewire::irrecoverable_state(self.catalog, existing).is_empty() {
+        if !crate::rewire::irrecoverable_state(self.catalog, existing).is_empty()
+            && self.has_same_columns(existing, wanted)
+        {
             let written = self.as_written(existing)?;
             if written.inputs == wanted.inputs && is_same_sql(&written.body, &wanted.body) {
                 return Ok(written);
             }
         }
         let mut current = self.definition(existing)?;
+        if self.catalog.displaced_column(existing).is_some() {
+            // Only a replacement binds its names again.
+            return Ok(ObjectDefinition { body: String::new(), ..current });
+        }
         // A plan's text may omit constants and modifiers.
         let skeleton = |text: &str| {
             let is_kept = |token: &Token| match token {

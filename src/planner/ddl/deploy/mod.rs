@@ -1,14 +1,16 @@
 //! Pipelines as code: the catalog as SQL, and the statements that lead from one catalog to another.
 //!
 //! `files` sorts the statements of an APPLY, `definition` describes an object in a canonical form,
-//! `dump` prints those, and `migration` compares them.
+//! `dump` prints those, and `migration` compares them. `column_order` keeps the meaning of `*`.
 
+mod column_order;
 mod definition;
 mod dump;
 mod files;
 mod migration;
 mod tables;
 
+pub use column_order::StoredOrder;
 pub use definition::{DefinitionReader, ObjectDefinition};
 pub use eddyline_sql::statement::apply::ApplyRequest;
 pub use files::{

@@ -17,6 +17,7 @@ use std::time::Duration;
 /// The least delay between two statements, in which the node's catalog catches up.
 const MIGRATION_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_MIGRATION_INTERVAL: Duration = Duration::from_secs(60);
+const UNCERTAIN_COLUMNS: &str = "several schema changes";
 
 /// Whether a statement may succeed later without anybody's help.
 fn is_transient(error: &Error) -> bool {
@@ -174,8 +175,13 @@ impl CdcTable {
         if !self.state.follows {
             self.state.schema.blank.clear();
         }
-        if self.state.schema.bind(&self.relation) && self.state.follows {
-            self.copy_again("a column was added");
+        if !is_automatic {
+            self.state.schema.unbind_displaced(&self.relation);
+        }
+        match self.state.schema.bind(&self.relation) && self.state.follows {
+            true if self.has_key() => self.copy_again("a column was added"),
+            true => self.suspend("a column was added"),
+            false => {}
         }
         if self.state.schema.is_schemaless() {
             return;
@@ -286,6 +292,19 @@ impl CdcTable {
         )
     }
 
+    /// Suspends the table if it cannot take packets of a layout.
+    pub fn check_packets(&mut self, layout: &Arc<PacketLayout>, truncates: bool) {
+        let schema = &self.state.schema;
+        let has_children = || schema.definition.as_ref().is_some_and(|of| !of.children.is_empty());
+        if truncates && has_children() {
+            self.suspend("a TRUNCATE of a parent or child table");
+        } else if self.resolved.as_ref().is_none_or(|(known, ..)| !Arc::ptr_eq(known, layout))
+            && !schema.numbers(layout).1
+        {
+            self.suspend(UNCERTAIN_COLUMNS);
+        }
+    }
+
     /// Sets [`CdcTable::resolved`] for a layout, or suspends the table.
     pub fn resolve(&mut self, layout: &Arc<PacketLayout>) {
         if self.resolved.as_ref().is_some_and(|(known, ..)| Arc::ptr_eq(known, layout)) {
@@ -296,7 +315,7 @@ impl CdcTable {
             (layout.clone(), numbers.clone(), self.header(numbers.into_iter(), None))
         });
         if self.resolved.is_none() {
-            self.suspend("several schema changes");
+            self.suspend(UNCERTAIN_COLUMNS);
         }
     }
 }

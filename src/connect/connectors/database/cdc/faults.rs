@@ -66,6 +66,8 @@ impl CdcReader {
             }
             self.publish_faults().await;
             self.flush(true).await?;
+            // The next connection tries again before it applies anything.
+            self.begin_holds().await.ok();
             if self.gap.is_some() && self.is_incomplete() {
                 // The rest of the transaction will never come.
                 let released = self.context.host.set_incomplete(false).await;

@@ -280,6 +280,7 @@ impl CdcReader {
         }
         // The statement restarts this reader, which must find the definition that it was planned
         // for.
+        self.begin_holds().await?;
         self.wait_durable().await?;
         let id = table.id;
         let host = self.context.host.clone();
@@ -313,10 +314,7 @@ impl CdcReader {
             imports.attempts.insert(name, (clock::now(), error));
             imports.running = None;
         }
-        // Online schema change tools name their temporary tables with an underscore.
-        let wanted = names
-            .into_iter()
-            .filter(|name| !name.starts_with('_') && !options.except.contains(name));
+        let wanted = names.into_iter().filter(|name| options.includes(name));
         let new = Vec::from_iter(
             wanted
                 .map(|name| TableName { schema: options.schema.clone(), name })

@@ -33,8 +33,8 @@ pub struct TableMigration {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RowConversion {
     pub statement: String,
-    /// A query that fails or has rows if a value does not convert, or a key would change.
-    pub obstacles: String,
+    /// A query that fails or has rows unless the new key identifies the rows of the copy.
+    pub obstacle: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -377,7 +377,7 @@ impl TrackedSchema {
         });
         let changes = Vec::from_iter(retypes.chain(missing().map(addition)));
         let mut actions = Vec::new();
-        let mut obstacles = Vec::new();
+        let mut obstacle = None;
         if self.own_key(table) != key.iter().map(|theirs| Some(theirs.number)).collect() {
             actions.extend(
                 table
@@ -386,8 +386,9 @@ impl TrackedSchema {
             );
             actions.extend(missing().map(add_column));
             actions.extend((!key.is_empty()).then(|| format!("ADD PRIMARY KEY ({key_list})")));
-            obstacles.push(format!(
-                "GROUP BY {key_list} HAVING count(*) > 1 OR num_nulls({key_list}) > 0"
+            obstacle = Some(format!(
+                "SELECT 1 FROM {} GROUP BY {key_list} HAVING count(*) > 1 OR num_nulls({key_list}) > 0",
+                sql_name(table)
             ));
         } else if retyped.is_empty() {
             return None;
@@ -401,25 +402,17 @@ impl TrackedSchema {
             migration(table, MigrationKind::Rewrite, changes.clone(), actions)
         };
         let plain = plan(&retyped, false);
-        let Some(first_key) = key.first().and_then(|theirs| ours(theirs)) else {
+        let first_key = key.first().and_then(|theirs| ours(theirs));
+        let Some(first_key) =
+            first_key.filter(|_| retyped.iter().all(|(ours, to)| widens(ours, to)))
+        else {
             return Some(plain);
         };
         if retyped.is_empty() {
             // USING makes a rewrite keep the rows.
             retyped.push((first_key, same_type(first_key, key[0])));
         }
-        for (column, to) in &retyped {
-            let is_key = key.iter().any(|theirs| ours(theirs) == Some(column));
-            obstacles.push(if is_key {
-                changed_keys(column, to)
-            } else {
-                failing_casts(column, to)
-            });
-        }
-        let conversion = RowConversion {
-            statement: plan(&retyped, true).statement,
-            obstacles: any_row(table, &obstacles),
-        };
+        let conversion = RowConversion { statement: plan(&retyped, true).statement, obstacle };
         Some(TableMigration { conversion: Some(conversion), ..plain })
     }
 
@@ -445,20 +438,19 @@ fn same_type(ours: &ColumnDef, theirs: &SourceColumn) -> String {
     }
 }
 
-/// A clause that selects the rows whose value does not survive the cast.
-fn changed_keys(column: &ColumnDef, to: &str) -> String {
-    let name = quoted(&column.name);
-    let from = sql_types::sql_name(&column.ty.data_type);
-    format!("WHERE {name}::{to}::{from} IS DISTINCT FROM {name}")
-}
-
-/// A clause that selects nothing, and fails if the cast does.
-fn failing_casts(column: &ColumnDef, to: &str) -> String {
-    format!("WHERE length({}::{to}::text) < 0", quoted(&column.name))
-}
-
-/// A query that has a row if any of the clauses selects one.
-fn any_row(table: &Relation, clauses: &[String]) -> String {
-    let queries = clauses.iter().map(|rest| format!("SELECT 1 FROM {} {rest}", sql_name(table)));
-    queries.collect::<Vec<_>>().join(" UNION ALL ")
+/// Whether a [`SourceColumn::sql_type`] has every value of a column. The source's own conversion may
+/// give other values, so any further cast would show rows that never existed.
+fn widens(column: &ColumnDef, to: &str) -> bool {
+    let old = &column.ty.data_type;
+    let own =
+        column.ty.numeric_modifier().map(|(precision, scale)| (precision as i16 - scale, scale));
+    let own = own.or(sql_types::digits(old).map(|(whole, scale)| (whole.into(), scale.into())));
+    let has_room = numeric_modifier(to).is_none_or(|(precision, scale)| {
+        own.is_some_and(|own| own.0 <= precision as i16 - scale && own.1 <= scale)
+    });
+    sql_types::parse_name(to).is_some_and(|new| {
+        has_room
+            && holds(&new, old)
+            && (new.is_number() || matches!(new, DataType::Timestamp(_, None)))
+    })
 }

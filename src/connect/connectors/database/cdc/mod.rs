@@ -6,7 +6,7 @@
 //! position of its snapshot.
 //!
 //! Reading order: `contract` (what a server provides), `connection`, `options`, `reader` with
-//! `outbox` and `spool`, `table` (one table's state), `snapshot`, `monitor`, `faults`; for schema
+//! `outbox` and `spool`, `table` (one table's state), `snapshot`, `monitor`, `faults`, `holds`; for schema
 //! changes `upstream`, `schema`, `migration`, `evolution` and `following`; then `events`, `admin`
 //! (what DDL does at the source), `verify` with `canonical`.
 
@@ -18,6 +18,7 @@ pub(super) mod events;
 mod evolution;
 mod faults;
 mod following;
+mod holds;
 mod migration;
 mod monitor;
 pub(super) mod options;
@@ -36,11 +37,13 @@ pub use admin::{
 };
 pub(crate) use admin::{set_up, validate, validate_table};
 pub use migration::{RowConversion, TableMigration};
+pub use options::imports;
 pub use verify::{RowDifference, StoredCopy, TableComparison, verify};
 
 use crate::common::{self, CommonOptions};
 use crate::{ReaderStart, SourceCheckpoints, SourceReader};
 use eddyline_protocol::fault::RelationFault;
+use eddyline_protocol::hold::HoldReason;
 use eddyline_protocol::{Catalog, ConnectorSpec, Relation};
 use eddyline_types::{ObjectId, Result};
 use futures::future::BoxFuture;
@@ -88,6 +91,9 @@ pub trait CdcHost: SourceCheckpoints {
         &self,
         faults: Vec<(ObjectId, Option<RelationFault>)>,
     ) -> BoxFuture<'_, Result<()>>;
+
+    /// Changes entries of [`Catalog::holds`].
+    fn set_holds(&self, holds: Vec<(ObjectId, Option<HoldReason>)>) -> BoxFuture<'_, Result<()>>;
 
     /// Sets or clears the source's entry in [`Catalog::incomplete`].
     fn set_incomplete(&self, is_incomplete: bool) -> BoxFuture<'_, Result<()>>;

@@ -5,10 +5,12 @@ use crate::connectors::database::login::{DatabaseDialect, DatabaseLogin};
 use crate::connectors::database::mongodb::MongoAddress;
 use crate::options::{OptionReader, invalid};
 use eddyline_protocol::ConnectorSpec;
+use eddyline_protocol::Relation;
 use eddyline_protocol::cdc::{
-    AUTO_SCHEMA_CHANGE, EVENTS, INCLUDE_TIMESTAMP, MONGODB_CDC, POSTGRES_CDC, REWRITE_CONVERTED,
-    REWRITE_OF, SNAPSHOT_REQUEST, SOURCE_TABLE,
+    AUTO_SCHEMA_CHANGE, EVENTS, IDENTITY_COLUMNS, INCLUDE_TIMESTAMP, MONGODB_CDC, POSTGRES_CDC,
+    REWRITE_CONVERTED, REWRITE_OF, SNAPSHOT_REQUEST, SOURCE_TABLE,
 };
+use eddyline_protocol::database::split_schema;
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 
 /// Options that name what a source creates at the server. Missing ones are generated at CREATE.
@@ -45,6 +47,11 @@ pub(crate) struct AutoImport {
 }
 
 impl AutoImport {
+    /// Online schema change tools name their temporary tables with an underscore.
+    pub fn includes(&self, table: &String) -> bool {
+        !table.starts_with('_') && !self.except.contains(table)
+    }
+
     fn parse(options: &mut OptionReader<'_>) -> Result<Option<Self>> {
         let into = options.text("auto.import.into").map(str::to_owned);
         let except = options.text("auto.import.except");
@@ -62,6 +69,22 @@ impl AutoImport {
                 .collect(),
         }))
     }
+}
+
+/// Whether a source's `auto.import.schema` would create a table of this name.
+pub fn imports(source: &Relation, table: &Relation) -> bool {
+    let check = || {
+        let options = CdcSourceOptions::parse(source.spec()?).ok()?;
+        let upstream = CdcTableOptions::parse(table.spec()?).ok()?.table(&options).ok()?;
+        let import = options.import?;
+        let into = import.into.as_deref().unwrap_or(split_schema(&source.schema_name).1);
+        Some(
+            upstream.schema == import.schema
+                && import.includes(&upstream.name)
+                && (split_schema(&table.schema_name).1, &table.name) == (into, &upstream.name),
+        )
+    };
+    check().unwrap_or(false)
 }
 
 impl CdcSourceOptions {
@@ -160,6 +183,8 @@ pub(super) struct CdcTableOptions {
     pub inherits: bool,
     /// The column for the commit time.
     pub timestamp: Option<String>,
+    /// See [`IDENTITY_COLUMNS`].
+    pub identity_columns: Option<usize>,
     /// See [`REWRITE_OF`] and [`REWRITE_CONVERTED`].
     pub rewrite_of: Option<ObjectId>,
     pub is_converted: bool,
@@ -179,6 +204,7 @@ impl CdcTableOptions {
             has_events,
             inherits: options.flag("inherit", true)?,
             timestamp: options.text(INCLUDE_TIMESTAMP).map(str::to_owned),
+            identity_columns: options.parse(IDENTITY_COLUMNS, "a position")?,
             rewrite_of: options.parse(REWRITE_OF, "the ID of a table")?.map(ObjectId),
             is_converted: options.flag(REWRITE_CONVERTED, false)?,
             name: options.required(SOURCE_TABLE, "the table at the source")?.to_owned(),

@@ -50,6 +50,8 @@ const GAP_NOTE: &str = "-gap";
 const IMPORTS_NOTE: &str = "-imports";
 /// Not empty while the slot must be replaced.
 const NEW_SLOT_NOTE: &str = "-new slot";
+/// The note with [`CdcReader::barrier_mark`].
+const BARRIER_NOTE: &str = "-barrier";
 
 /// How much of a large transaction is applied.
 #[derive(Default, Serialize, Deserialize)]
@@ -149,6 +151,7 @@ pub(super) fn open(
         has_schema_changes: true,
         decoded: Vec::new(),
         must_reopen: false,
+        barrier_mark: None,
     };
     Ok(Box::new(CdcBatchReceiver { batches, _task: OwnedTask(spawn::source(capture.run())) }))
 }
@@ -185,6 +188,8 @@ pub(super) struct CdcReader {
     pub decoded: Vec<UpstreamTable>,
     /// They are outdated, so transactions are discarded until the log is opened again.
     pub must_reopen: bool,
+    /// When a new value is durable, a barrier has passed since it was set.
+    pub barrier_mark: Option<u64>,
     changes: metrics::Counter,
     stale_tables: metrics::Gauge,
 }
@@ -235,6 +240,7 @@ impl CdcReader {
             }
             self.take_descriptions();
             self.follow_schemas().await?;
+            self.begin_holds().await?;
             if self.must_reopen {
                 drop(log);
                 log = self.open_log(&mut snapshots).await?;
@@ -242,6 +248,8 @@ impl CdcReader {
             if let Some(table) = self.prepare_copy(&mut snapshots).await? {
                 self.copy_chunk(table, &mut snapshots, &mut log).await?;
             }
+            // A chunk may have restarted a snapshot.
+            self.begin_holds().await?;
             if self.tables.values().any(|table| table.is_dirty) {
                 self.flush(false).await?;
             }
@@ -391,6 +399,7 @@ impl CdcReader {
             shared.status.import_error = self.import_tables(shared.schema_tables.clone());
         }
         self.check_upgraded_tables().await?;
+        self.end_holds().await?;
         self.publish_faults().await;
         self.flush(false).await
     }
@@ -437,7 +446,8 @@ impl CdcReader {
         if transaction.rows.new_layouts().next().is_some() {
             Box::pin(self.check_layouts(&transaction)).await?;
         }
-        if self.has_schema_changes {
+        let has_schema_changes = self.has_schema_changes;
+        if has_schema_changes {
             Box::pin(self.follow_schemas()).await?;
         }
         if self.must_reopen {
@@ -445,6 +455,9 @@ impl CdcReader {
         }
         if !transaction.effects.statements.is_empty() {
             Box::pin(self.apply_statements(&transaction)).await?;
+        }
+        if self.check_transaction(&transaction) || has_schema_changes {
+            Box::pin(self.begin_holds()).await?;
         }
         if self.is_large(&transaction) {
             return self.apply_large(transaction).await;
@@ -471,12 +484,6 @@ impl CdcReader {
 
     /// Updates the tables' snapshot state for a transaction.
     fn note(&mut self, transaction: &CdcTransaction<CdcStep>) {
-        for (name, invalidation) in &transaction.effects.invalidated {
-            self.tables
-                .values_mut()
-                .filter(|table| table.name == *name)
-                .for_each(|table| table.invalidate(invalidation));
-        }
         for (name, moved) in transaction.rows.tables() {
             for id in self.targets.get(name).into_iter().flatten() {
                 if let Some(table) = self.tables.get_mut(id).filter(|table| table.is_copying()) {
@@ -511,7 +518,7 @@ impl CdcReader {
                     self.outbox.push(table.envelope(), &events).await?;
                 }
                 Some(definition) if truncates && !definition.children.is_empty() => {
-                    table.suspend("a TRUNCATE of a parent or child table")
+                    table.check_packets(&layout, truncates)
                 }
                 _ => {
                     table.resolve(&layout);
@@ -557,6 +564,7 @@ impl CdcReader {
     /// it. Readers wait until the end is durable.
     async fn apply_large(&mut self, transaction: CdcTransaction<CdcStep>) -> Result<()> {
         self.flush(false).await?;
+        self.hold_for(&transaction).await?;
         self.context.host.set_incomplete(true).await?;
         self.note(&transaction);
         let commit = transaction.step.to_string();
@@ -614,6 +622,7 @@ impl CdcReader {
 
     async fn release_readers(&mut self) -> Result<()> {
         self.wait_durable().await?;
+        self.end_holds().await?;
         self.context.host.set_incomplete(false).await
     }
 
@@ -648,9 +657,10 @@ impl CdcReader {
                 (NEW_SLOT_NOTE, self.replaces_slot.then(|| json(&true))),
                 (IMPORTS_NOTE, Some(json(&self.imports.done))),
             ];
+            let mark = self.barrier_mark.map(|mark| (BARRIER_NOTE, Some(json(&mark))));
+            let own = own.into_iter().chain(mark);
             let own = own.map(|(name, value)| (name.to_owned(), value.unwrap_or_default()));
-            offsets
-                .extend(own.into_iter().filter(|(name, value)| self.sent.get(name) != Some(value)));
+            offsets.extend(own.filter(|(name, value)| self.sent.get(name) != Some(value)));
         }
         if !offsets.is_empty() {
             self.sent.extend(offsets.clone());

@@ -75,6 +75,16 @@ pub(super) fn captured_columns(table: &Relation) -> impl Iterator<Item = (usize,
     })
 }
 
+/// A new column may have had the name of a dropped one for a while. Then it is last in the log, and
+/// its type needed no rewrite.
+fn may_be_logged(table: &UpstreamTable, layout: &PacketLayout, numbers: &[u32], new: u32) -> bool {
+    let type_oid = table.column(new).and_then(|column| column.type_id.split(' ').next());
+    let last = layout.columns.iter().zip(numbers).rev();
+    last.take_while(|(_, number)| table.column(**number).is_none()).any(|(logged, _)| {
+        logged.json == ImageKind::String || logged.type_id.split(' ').next() == type_oid
+    })
+}
+
 impl TrackedSchema {
     /// Our columns that an upstream column fills.
     pub fn positions(&self, number: u32) -> impl Iterator<Item = usize> {
@@ -145,6 +155,23 @@ impl TrackedSchema {
             });
         }
         lacks_values
+    }
+
+    /// Frees our columns whose upstream column has left its name to another, so that they follow the
+    /// name.
+    pub fn unbind_displaced(&mut self, table: &Relation) {
+        let Some(definition) = &self.definition else { return };
+        for binding in &mut self.bindings {
+            let pair = table.columns.get(binding.position).zip(definition.column(binding.number));
+            let Some((ours, theirs)) = pair else { continue };
+            let former = ours.history.iter().filter_map(|(_, name)| name.as_ref());
+            let is_ours = |name: &String| definition.named(name) == Some(theirs);
+            if !former.chain([&ours.name]).any(is_ours)
+                && definition.named(&ours.name).is_some_and(|other| !other.is_private)
+            {
+                binding.number = 0;
+            }
+        }
     }
 
     pub fn is_schemaless(&self) -> bool {
@@ -323,14 +350,13 @@ impl TrackedSchema {
         }
     }
 
-    /// The number of each column in the log, or 0. `None`: it is not certain which of them are
-    /// ours.
+    /// The number of each column in the log, or 0, and whether it is certain which of them are ours.
     ///
     /// PostgreSQL's log has only names, and those may be from any moment between two definitions.
-    pub fn resolve(&mut self, layout: &PacketLayout) -> Option<Vec<u32>> {
-        let definition = self.definition.as_ref()?;
+    pub fn numbers(&self, layout: &PacketLayout) -> (Vec<u32>, bool) {
+        let Some(definition) = &self.definition else { return (Vec::new(), false) };
         if definition.is_schemaless {
-            return Some(definition.columns.iter().map(|column| column.number).collect());
+            return (definition.columns.iter().map(|column| column.number).collect(), true);
         }
         let current = |name: &String| {
             definition
@@ -343,23 +369,9 @@ impl TrackedSchema {
             *current(&logged.name).or(self.former_names.get(&logged.name)).unwrap_or(&0)
         }));
         let is_own = definition.oid.is_some() && layout.table == definition.name;
-        // A new column may have had the name of a dropped one for a while. Then it is last, and its
-        // type needed no rewrite.
-        let dropped = layout
-            .columns
-            .iter()
-            .zip(&numbers)
-            .rev()
-            .take_while(|(_, number)| definition.column(**number).is_none());
-        let may_be_logged = |number: u32| {
-            let type_oid =
-                definition.column(number).and_then(|column| column.type_id.split(' ').next());
-            dropped.clone().any(|(logged, _)| {
-                logged.json == ImageKind::String || logged.type_id.split(' ').next() == type_oid
-            })
-        };
         let is_later = |number: u32| {
-            !may_be_logged(number) && numbers.iter().all(|logged| (1..number).contains(logged))
+            !may_be_logged(definition, layout, &numbers, number)
+                && numbers.iter().all(|logged| (1..number).contains(logged))
         };
         let mut captured = self
             .bindings
@@ -376,18 +388,28 @@ impl TrackedSchema {
         let is_certain = captured.all(|number| numbers.contains(&number) || is_later(number))
             && (!is_own || numbers.iter().filter(|number| **number > 0).is_sorted_by(|a, b| a < b))
             && (identity.is_empty() || identity == definition.key_numbers().into_iter().collect());
-        if is_own
-            && layout
-                .columns
-                .iter()
-                .map(|logged| &logged.name)
-                .eq(definition.columns.iter().map(|column| &column.name))
+        (numbers, is_certain)
+    }
+
+    /// The [`TrackedSchema::numbers`] of packets that are about to be applied, if they are certain.
+    pub fn resolve(&mut self, layout: &PacketLayout) -> Option<Vec<u32>> {
+        let (numbers, is_certain) = self.numbers(layout);
+        let definition = self.definition.as_ref()?;
+        if definition.is_schemaless {
+            return Some(numbers);
+        }
+        let logged = layout.columns.iter().map(|logged| &logged.name);
+        if definition.oid.is_some()
+            && layout.table == definition.name
+            && logged.eq(definition.columns.iter().map(|column| &column.name))
         {
             self.former_names.retain(|_, number| definition.column(*number).is_none());
         }
         self.has_unknown_columns |= numbers.contains(&0);
         self.blank.retain(|number| {
-            !numbers.contains(number) && !may_be_logged(*number) && !self.has_unknown_columns
+            !numbers.contains(number)
+                && !may_be_logged(definition, layout, &numbers, *number)
+                && !self.has_unknown_columns
         });
         is_certain.then_some(numbers)
     }

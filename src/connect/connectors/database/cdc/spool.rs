@@ -226,6 +226,13 @@ impl PacketSpool {
         self.seal(at, false)
     }
 
+    /// The layouts of its packets, each with whether that is a TRUNCATE.
+    pub fn layouts(&self) -> impl Iterator<Item = (&Arc<PacketLayout>, bool)> {
+        let open = self.tables.iter().filter(|rows| rows.open.rows > 0);
+        let sealed = self.sealed.iter().map(|packet| (&packet.layout, packet.truncates));
+        sealed.chain(open.map(|rows| (&rows.layout, false)))
+    }
+
     /// Adds a TRUNCATE.
     pub fn truncate(&mut self, layout: &Arc<PacketLayout>) -> Result<()> {
         let at = self.position(layout)?;

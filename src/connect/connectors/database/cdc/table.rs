@@ -11,6 +11,7 @@ use crate::connectors::database::TableName;
 use crate::{Offsets, with_hint};
 use eddyline_env::clock;
 use eddyline_protocol::cdc::{CdcEnvelope, CdcTablePhase, CdcTableStatus};
+use eddyline_protocol::hold::HoldReason;
 use eddyline_protocol::{ConnectorSpec, Relation};
 use eddyline_types::{Error, ErrorCause, Result};
 use serde::{Deserialize, Serialize};
@@ -103,6 +104,8 @@ pub(super) struct CdcTable {
     pub resolved: Option<(Arc<PacketLayout>, Vec<u32>, Vec<u8>)>,
     /// Whether the table has rejected a value; `None` until its job's state was read.
     pub has_rejected: Option<bool>,
+    /// The hold that its readers are known to have seen.
+    pub hold: Option<HoldReason>,
 }
 
 /// What the catalog allows a table to do about upstream changes.
@@ -191,6 +194,7 @@ impl CdcTable {
             next_migration_at: clock::now(),
             resolved: None,
             has_rejected: None,
+            hold: None,
         };
         table.interrupt();
         Ok(table)
@@ -249,9 +253,12 @@ impl CdcTable {
             relation.columns.get(binding.position).is_some_and(|column| column.hidden)
         };
         // Rows without a key are identified by all their values.
+        let has_same_identities = match self.options.identity_columns {
+            Some(_) => columns.len() >= self.state.columns.len(),
+            None => columns.len() == self.state.columns.len(),
+        };
         if !self.has_key()
-            && (columns.len() != self.state.columns.len()
-                || self.state.schema.bindings.iter().any(is_dropped))
+            && (!has_same_identities || self.state.schema.bindings.iter().any(is_dropped))
         {
             self.suspend(SCHEMA_CHANGE);
         }

@@ -6,6 +6,7 @@
 
 use super::charsets::Charset;
 use super::client::{MySqlClient, convert, with_timeout};
+use super::dialect::ServerDialect;
 use super::mariadb::{self, MariaDbEvent, decompress};
 use super::position::{BinlogCommit, FILE_BITS, Gtid, GtidPosition, LastCommit, offset};
 use super::statements::{BinlogStatement, StatementEffect};
@@ -20,7 +21,7 @@ use crate::connectors::database::login::connection_failed;
 use eddyline_formats::changes::{push_value, record};
 use eddyline_types::{Error, Result, SqlState};
 use futures::StreamExt;
-use mysql_async::binlog::events::{Event, EventData, RowsEventData};
+use mysql_async::binlog::events::{Event, EventData, RowsEventData, StatusVars};
 use mysql_async::binlog::{EventFlags, EventType};
 use mysql_async::consts::ColumnType;
 use mysql_async::{BinlogStream, BinlogStreamRequest, Sid};
@@ -150,11 +151,17 @@ pub(super) struct BinlogDecoder {
     prepared: BTreeMap<String, Vec<TableName>>,
     /// The XID of the current transaction.
     xa: String,
+    dialect: ServerDialect,
 }
 
 impl BinlogDecoder {
-    pub fn new(tables: Vec<BinlogTable>, sender: LogSender<BinlogCommit>) -> Self {
+    pub fn new(
+        tables: Vec<BinlogTable>,
+        dialect: ServerDialect,
+        sender: LogSender<BinlogCommit>,
+    ) -> Self {
         BinlogDecoder {
+            dialect,
             tables,
             rows: sender.spool(),
             sender,
@@ -250,7 +257,8 @@ impl BinlogDecoder {
             }
             Some(MariaDbEvent::Query(query)) => {
                 return self.statement(
-                    &String::from_utf8_lossy(&decompress(query.query_raw())?),
+                    &decompress(query.query_raw())?,
+                    query.status_vars(),
                     &query.schema(),
                 );
             }
@@ -345,10 +353,10 @@ impl BinlogDecoder {
                     )?;
                 }
                 Some(EventData::QueryEvent(query)) => {
-                    return self.statement(&query.query(), &query.schema());
+                    return self.statement(query.query_raw(), query.status_vars(), &query.schema());
                 }
                 Some(EventData::ExecuteLoadQueryEvent(load)) => {
-                    return self.statement(&load.query(), &load.schema());
+                    return self.statement(load.query_raw(), load.status_vars(), &load.schema());
                 }
                 Some(EventData::RowsEvent(rows)) => self.change(&rows, rows.rows_data(), events)?,
                 _ => return Err(gap(format_args!("the binary log has an event of type {kind:?}"))),
@@ -366,11 +374,12 @@ impl BinlogDecoder {
         self.effects.invalidated.extend(written.map(|table| (table.clone(), invalidation.clone())));
     }
 
-    fn statement(&mut self, text: &str, database: &str) -> Result<bool> {
-        let mut statement = BinlogStatement::new(text, database);
-        statement.is_mariadb = self.is_mariadb();
-        if statement.is_mariadb && statement.word(0) == "ALTER" {
-            self.commit.fingerprint = xxh3_64_with_seed(text.as_bytes(), self.commit.fingerprint);
+    fn statement(&mut self, bytes: &[u8], status: &StatusVars<'_>, database: &str) -> Result<bool> {
+        let (text, dialect) = self.dialect.decode(bytes, status, self.is_mariadb());
+        let statement = BinlogStatement::new(&text, database, dialect);
+        if dialect.is_mariadb && statement.word(0) == "ALTER" {
+            let lossy = String::from_utf8_lossy(bytes);
+            self.commit.fingerprint = xxh3_64_with_seed(lossy.as_bytes(), self.commit.fingerprint);
         }
         self.has_begun |= statement.opens();
         match text.strip_prefix("XA ").and_then(|rest| rest.split_once(' ')) {

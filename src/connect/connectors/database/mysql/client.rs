@@ -13,9 +13,11 @@ use std::time::Duration;
 /// ER_SOURCE_FATAL_ERROR_READING_BINLOG.
 const BINLOG_UNREADABLE: u16 = 1236;
 /// Strict mode makes a target reject values instead of truncating them. A long `net_write_timeout`
-/// tolerates backpressure.
-const SESSION: &str = "SET NAMES utf8mb4, time_zone = '+00:00', autocommit = 1, net_write_timeout = 86400, sql_mode \
-     = 'STRICT_ALL_TABLES,NO_BACKSLASH_ESCAPES,NO_AUTO_VALUE_ON_ZERO,NO_ENGINE_SUBSTITUTION'";
+/// tolerates backpressure. The rest are settings whose global value could change a result.
+const SESSION: &str = "SET NAMES utf8mb4, time_zone = '+00:00', autocommit = 1, net_write_timeout = 86400, \
+     sql_mode = 'STRICT_ALL_TABLES,NO_BACKSLASH_ESCAPES,NO_AUTO_VALUE_ON_ZERO,NO_ENGINE_SUBSTITUTION', \
+     sql_select_limit = 18446744073709551615, sql_big_selects = 1, sql_safe_updates = 0, \
+     sql_auto_is_null = 0, completion_type = 0";
 
 /// A MySQL connection and its response timeout.
 pub(crate) struct MySqlClient {

@@ -8,6 +8,7 @@ mod binlog;
 mod catalog;
 mod charsets;
 mod client;
+mod dialect;
 mod mariadb;
 mod position;
 mod statements;
@@ -27,6 +28,7 @@ use super::{TextRows, field, first};
 use async_trait::async_trait;
 use charsets::Charset;
 use client::{bytes, with_timeout};
+use dialect::ServerDialect;
 use eddyline_formats::changes::{header, record};
 use eddyline_types::{Error, Result};
 use futures::FutureExt;
@@ -38,8 +40,10 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use values::MySqlType;
 
-/// Lock waits are short because they stall the log.
-const SESSION: &str = "SET lock_wait_timeout = 2";
+/// Lock waits are short because they stall the log. An index of prefixes cannot give the order of a
+/// snapshot, and a sort compares only `max_sort_length` bytes of each value.
+const SESSION: &str =
+    "SET lock_wait_timeout = 2, max_sort_length = 65536, sort_buffer_size = 16777216";
 
 /// A connection to the server that is captured.
 pub(crate) struct MySqlSource {
@@ -270,8 +274,9 @@ impl CdcDatabase for MySqlSource {
         let tables =
             tables.iter().map(|table| binlog::BinlogTable::new(table, &self.charsets)).collect();
         let timeout = self.options.login.timeout;
+        let dialect = ServerDialect::read(&mut self.client).await?;
         let mut log = ReplicationLog::start(spool_dir, |sender, _| {
-            binlog::BinlogDecoder::new(tables, sender).run(events, timeout, repeated)
+            binlog::BinlogDecoder::new(tables, dialect, sender).run(events, timeout, repeated)
         });
         if earlier.is_some() {
             position.advance(&log.next().await?.step);

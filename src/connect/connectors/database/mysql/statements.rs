@@ -4,10 +4,12 @@
 //! of every table whose name it contains.
 
 use super::alter;
+use super::dialect::StatementDialect;
 use crate::connectors::database::TableName;
 use crate::connectors::database::cdc::contract::{
     LoggedStatement, TableInvalidation, UpstreamTable,
 };
+use eddyline_types::Error;
 
 /// A word, a quoted identifier, a string, or one other character.
 #[derive(Debug, PartialEq, Eq)]
@@ -40,7 +42,7 @@ pub(super) enum StatementEffect {
 pub(super) struct BinlogStatement {
     tokens: Vec<BinlogToken>,
     database: String,
-    pub is_mariadb: bool,
+    dialect: StatementDialect,
 }
 
 fn unescape(escaped: char) -> char {
@@ -52,7 +54,7 @@ fn unescape(escaped: char) -> char {
     }
 }
 
-fn tokens(mut rest: &str) -> Vec<BinlogToken> {
+fn tokens(mut rest: &str, dialect: StatementDialect) -> Vec<BinlogToken> {
     let mut tokens = Vec::new();
     let after = |rest: &str, end: &str| rest.find(end).map_or(rest.len(), |at| at + end.len());
     while let Some(c) = rest.chars().next() {
@@ -67,14 +69,18 @@ fn tokens(mut rest: &str) -> Vec<BinlogToken> {
             }
             '*' if rest.starts_with("*/") => 2,
             '/' if rest.starts_with("/*") => after(rest, "*/"),
-            '-' if rest.starts_with("-- ") => after(rest, "\n"),
+            '-' if rest.starts_with("--")
+                && rest.as_bytes().get(2).is_none_or(|next| *next <= b' ' || *next == 0x7f) =>
+            {
+                after(rest, "\n")
+            }
             '#' => after(rest, "\n"),
             '`' | '"' | '\'' => {
                 let (mut text, mut chars) = (String::new(), rest[1..].chars());
                 while let Some(next) = chars.next().filter(|next| {
                     *next != c || chars.as_str().starts_with(c) && chars.next().is_some()
                 }) {
-                    text.extend(if next == '\\' && c != '`' {
+                    text.extend(if next == '\\' && dialect.escapes(c) {
                         chars.next().map(unescape)
                     } else {
                         Some(next)
@@ -97,11 +103,11 @@ fn tokens(mut rest: &str) -> Vec<BinlogToken> {
 }
 
 impl BinlogStatement {
-    pub fn new(text: &str, database: &str) -> Self {
+    pub fn new(text: &str, database: &str, dialect: StatementDialect) -> Self {
         let mut statement = BinlogStatement {
-            tokens: tokens(text),
+            tokens: tokens(text, dialect),
             database: database.to_owned(),
-            is_mariadb: false,
+            dialect,
         };
         if statement.word(0) == "SET" && statement.word(1) == "STATEMENT" {
             let end = statement.tokens.iter().position(|token| token.word() == "FOR").unwrap_or(0);
@@ -164,6 +170,20 @@ impl BinlogStatement {
         }
     }
 
+    /// Whether it may name a table in characters that we read otherwise.
+    fn may_misread(&self, table: &TableName) -> bool {
+        self.dialect.is_inexact && !table.to_string().is_ascii()
+    }
+
+    fn adds_unlogged_cascade(&self) -> bool {
+        let is_cascade = |at: usize| {
+            self.word(at) == "ON"
+                && matches!(self.word(at + 1).as_str(), "DELETE" | "UPDATE")
+                && matches!(self.word(at + 2).as_str(), "CASCADE" | "SET")
+        };
+        !self.dialect.logs_cascades && (0..self.tokens.len()).any(is_cascade)
+    }
+
     /// The table of an ALTER TABLE, and the tokens after it.
     fn altered(&self) -> Option<(TableName, &[BinlogToken])> {
         let start = (1..4).find(|at| self.word(0) == "ALTER" && self.word(*at) == "TABLE")? + 1;
@@ -192,10 +212,19 @@ impl LoggedStatement for BinlogStatement {
             _ if self.is_dml() => Some(TableInvalidation::Changed(
                 "a change that was logged as a statement (binlog_format)",
             )),
+            _ if self.may_misread(&table.name) => Some(TableInvalidation::Altered { is_understood: false }),
+            Some((name, _)) if name == table.name && self.adds_unlogged_cascade() => {
+                Some(TableInvalidation::Unsupported(Error::unsupported(
+                    "the table has a new cascading foreign key, whose changes the binary log omits",
+                ).with_hint("Drop it, or have the application make those changes.")))
+            }
+            Some((name, _)) if name == table.name && self.dialect.is_inexact => {
+                Some(TableInvalidation::Altered { is_understood: false })
+            }
             Some((name, clauses))
                 if name == table.name && self.word(1) != "IGNORE" && self.word(2) != "IGNORE" =>
             {
-                alter::apply(table, clauses, self.is_mariadb)
+                alter::apply(table, clauses, self.dialect.is_mariadb)
             }
             // Another table refers to it, or has a column of its name.
             Some((name, clauses))
@@ -215,6 +244,9 @@ impl LoggedStatement for BinlogStatement {
                 token.quote != Some('\'') && token.text.to_lowercase() == name.to_lowercase()
             })
         };
+        if self.may_misread(table) {
+            return true;
+        }
         if self.word(0) == "DROP" && matches!(self.word(1).as_str(), "DATABASE" | "SCHEMA") {
             return is(self.tokens.len() - 1, &table.schema);
         }
@@ -234,7 +266,9 @@ mod tests {
     #[test]
     fn statements_name_their_tables_however_they_are_written() {
         let table = TableName { schema: "shop".into(), name: "or`ders".into() };
-        let names = |text: &str, database: &str| BinlogStatement::new(text, database).names(&table);
+        let names = |text: &str, database: &str| {
+            BinlogStatement::new(text, database, StatementDialect::default()).names(&table)
+        };
         assert!(
             names("/* gh-ost */ RENAME TABLE x TO `shop` . `or``ders`", "other")
                 && names("/*!40000 alter table `OR``DERS` force */", "shop")
@@ -245,7 +279,12 @@ mod tests {
                 && !names("ALTER TABLE x COMMENT 'it\\'s `or``ders`' -- `or``ders`", "shop")
         );
         assert_eq!(
-            BinlogStatement::new("truncate shop.`or``ders` /* c */", "").effect(),
+            BinlogStatement::new(
+                "truncate shop.`or``ders` /* c */",
+                "",
+                StatementDialect::default()
+            )
+            .effect(),
             StatementEffect::Truncate(table.clone())
         );
     }

@@ -304,12 +304,15 @@ impl UpstreamCatalog for PostgresSource {
     }
 
     /// Changes that these transactions made before the table was published are neither in the log
-    /// nor in a concurrent snapshot.
+    /// nor in a concurrent snapshot. A standby does not know their locks, so all open ones count.
     async fn writers(&mut self, table: &UpstreamTable) -> Result<Vec<String>> {
         let sql = format!(
             "{} SELECT DISTINCT coalesce('process ' || pid, 'prepared') || ', ' || virtualtransaction FROM pg_locks JOIN tree ON relation = tree.oid
              WHERE granted AND mode IN ('RowExclusiveLock', 'AccessExclusiveLock')
-               AND database = (SELECT oid FROM pg_database WHERE datname = current_database())",
+               AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
+             UNION ALL SELECT 'transaction ' || xid || ' of the primary'
+             FROM txid_current_snapshot() s, generate_series(txid_snapshot_xmin(s), txid_snapshot_xmax(s) - 1) xid
+             WHERE pg_is_in_recovery() AND txid_status(xid) = 'in progress'",
             tree(&oid_of(&table.name), !table.children.is_empty())
         );
         Ok(self.client.query(&sql).await?.iter().map(|row| field(row, 0).to_owned()).collect())

@@ -6,12 +6,14 @@ use super::statements::SinkSqlBuilder;
 use super::{DatabaseWriter, rejects_row};
 use crate::SinkChanges;
 use crate::connectors::database::first;
-use arrow::array::Array;
+use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::DataType;
 use eddyline_protocol::plan::change;
+use eddyline_types::conversion;
 use eddyline_types::numeric::NUMERIC;
 use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Error, Result, SqlState};
+use std::collections::BTreeMap;
 use std::collections::{HashMap, HashSet};
 
 /// A statement ends with the row that makes it this long. MySQL's smallest default for
@@ -144,6 +146,43 @@ impl SinkSqlBuilder {
             .filter(|row| changes.kinds.value(*row) != change::SKIPPED)
             .filter_map(check)
             .collect()
+    }
+
+    /// The rows with a value that an outgrown column would round.
+    pub fn rounded_values(&self, changes: &SinkChanges) -> Result<Vec<(usize, Error)>> {
+        let cast = |values: &ArrayRef, to: &DataType| {
+            conversion::cast_or_null(values, to, conversion::cast)
+        };
+        let plain = |text: &str| match text.contains('.') {
+            true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
+            false => text.to_owned(),
+        };
+        let mut rejected = BTreeMap::new();
+        for (at, theirs) in &self.rules.outgrown {
+            let ours = changes.rows.column(*at);
+            let stored = cast(&cast(ours, theirs)?, ours.data_type())?;
+            let (ours, stored) = (cast(ours, &DataType::Utf8)?, cast(&stored, &DataType::Utf8)?);
+            let pairs = ours.as_string::<i32>().iter().zip(stored.as_string::<i32>());
+            for (row, (ours, stored)) in pairs.enumerate() {
+                if ![change::SKIPPED, change::DELETE].contains(&changes.kinds.value(row))
+                    && ours.zip(stored).is_some_and(|(ours, stored)| plain(ours) != plain(stored))
+                {
+                    let message = format!(
+                        "the target would round a value of column \"{}\"",
+                        self.columns[*at].name
+                    );
+                    let hint = format!(
+                        "Change the column to {} there, or set auto.schema.change.",
+                        self.column_type(*at)
+                    );
+                    rejected.insert(
+                        row,
+                        Error::user(SqlState::DATA_EXCEPTION, message).with_hint(hint),
+                    );
+                }
+            }
+        }
+        Ok(rejected.into_iter().collect())
     }
 
     /// Splits rows into those of one statement each.

@@ -266,6 +266,9 @@ impl SinkWriter for DatabaseWriter {
         }
         let mut rejected = self.statements.null_keys(&changes);
         if rejected.is_empty() {
+            rejected = self.statements.rounded_values(&changes)?;
+        }
+        if rejected.is_empty() {
             let rows = self.statements.row_changes(&changes);
             match self.try_rows_in_order(&rows).await? {
                 Ok(()) => {}

@@ -24,6 +24,9 @@ pub(super) struct TargetRules {
     pub converted_keys: BTreeMap<usize, DataType>,
     /// Key columns whose two types allow no exact comparison.
     pub unchecked_keys: Vec<usize>,
+    /// The other columns that have outgrown a table which the sink may have created, with their types
+    /// there.
+    pub outgrown: BTreeMap<usize, DataType>,
     /// MySQL's FLOAT key columns, which it compares in double precision.
     pub float_keys: Vec<usize>,
     /// The referencing and the referenced columns of each foreign key that is checked or cascades
@@ -128,6 +131,17 @@ impl DatabaseWriter {
         (sql_types::parse_name(&wanted).as_ref() != Some(theirs)).then_some(wanted)
     }
 
+    /// A table that the user has created may round on purpose.
+    fn outgrown(&self, columns: Vec<(usize, TargetColumn)>) -> BTreeMap<usize, DataType> {
+        let is_outgrown = |(at, theirs): &(usize, DataType)| {
+            self.statements.options.creates_table
+                && sql_types::parse_name(&self.statements.column_type(*at)).as_ref() != Some(theirs)
+                && self.widened(*at, theirs).is_some()
+        };
+        let types = columns.into_iter().filter_map(|(at, column)| Some((at, column.data_type?)));
+        types.filter(is_outgrown).collect()
+    }
+
     /// Adds the columns that the target lacks, and widens numbers and dates that cannot hold ours.
     pub(super) async fn migrate_target(&mut self) -> Result<()> {
         let found = self.target_columns().await?;
@@ -172,12 +186,13 @@ impl DatabaseWriter {
     pub(super) async fn read_rules(&mut self) -> Result<TargetRules> {
         let mut rules = TargetRules::default();
         let is_postgres = self.statements.is_postgres();
-        for (at, column) in self
+        let (keys, others): (Vec<_>, Vec<_>) = self
             .target_columns()
             .await?
             .into_iter()
-            .filter(|(at, _)| self.statements.options.key.contains(at))
-        {
+            .partition(|(at, _)| self.statements.options.key.contains(at));
+        rules.outgrown = self.outgrown(others);
+        for (at, column) in keys {
             let ours = &self.statements.columns[at].ty.data_type;
             let theirs = column.data_type.as_ref().unwrap_or(&DataType::Null);
             rules.float_keys.extend((!is_postgres && *theirs == DataType::Float32).then_some(at));
