@@ -29,6 +29,8 @@ pub struct ErrorLog {
     surplus: u64,
     /// Late and future rows, in this epoch.
     set_aside: usize,
+    /// Those that stand for [rejected input](ErrorRecord::is_rejection), since this was last taken.
+    pub rejected: u64,
     /// All records so far.
     total: u64,
 }
@@ -36,7 +38,16 @@ pub struct ErrorLog {
 impl ErrorLog {
     /// An empty log; without a table records are only counted.
     pub fn new(job: JobId, shard: u32, table: Option<TableDesc>) -> Self {
-        ErrorLog { job, shard, table, records: BTreeMap::new(), surplus: 0, set_aside: 0, total: 0 }
+        ErrorLog {
+            job,
+            shard,
+            table,
+            records: BTreeMap::new(),
+            surplus: 0,
+            set_aside: 0,
+            rejected: 0,
+            total: 0,
+        }
     }
 
     /// Takes what an operator recorded.
@@ -51,12 +62,15 @@ impl ErrorLog {
                 continue;
             }
             self.total += 1;
+            let is_rejection = record.is_rejection();
             if self.records.len() - self.set_aside >= error_record::MAX_RECORDS_PER_EPOCH {
-                self.surplus += 1;
+                (self.surplus, self.rejected) =
+                    (self.surplus + 1, self.rejected + u64::from(is_rejection));
                 continue;
             }
             let id = self.id_of(operator, &record);
-            self.records.insert((operator.clone(), id), record);
+            let is_new = self.records.insert((operator.clone(), id), record).is_none();
+            self.rejected += u64::from(is_rejection && is_new);
         }
     }
 

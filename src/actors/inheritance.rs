@@ -5,7 +5,8 @@
 
 use crate::chain::{OperatorChain, ShardContext, ShardFailure};
 use arrow::array::{
-    ArrayRef, AsArray, BinaryArray, BooleanArray, Int64Array, RecordBatch, new_null_array,
+    ArrayRef, AsArray, BinaryArray, BooleanArray, Int32Array, Int64Array, RecordBatch,
+    new_null_array,
 };
 use arrow::datatypes::SchemaRef;
 use eddyline_operators::StateRequest;
@@ -13,15 +14,17 @@ use eddyline_operators::hold::HeldRows;
 use eddyline_operators::sink::INHERITED_KEY;
 use eddyline_operators::state::write::StateTable;
 use eddyline_protocol::control::BuildJob;
+use eddyline_protocol::error_record::errors_schema;
 use eddyline_protocol::inheritance::SinkPredecessor;
 use eddyline_protocol::plan::SinkLog;
-use eddyline_protocol::{Fragment, OperatorKind, TableDesc, TableWrite};
+use eddyline_protocol::{Fragment, FragmentHead, OperatorKind, TableDesc, TableWrite};
 use eddyline_store::ScanOptions;
 use eddyline_types::chunk::{batch_of, slice_bytes};
 use eddyline_types::{Chunk, Error, Result, VNode, conversion};
 use futures::TryStreamExt;
 use futures::stream::BoxStream;
 use std::ops::{Bound, Range};
+use std::sync::Arc;
 
 /// Converted rows are sorted and written in runs of this size.
 const RUN_BYTES: usize = 16 << 20;
@@ -36,6 +39,8 @@ pub struct ShardInheritance {
     held_table: Option<TableDesc>,
     /// With the schema of the new sink.
     sink: Option<(SinkPredecessor, SchemaRef)>,
+    /// The offsets that its connector continues at.
+    offsets: Option<TableDesc>,
 }
 
 fn failure(error: Error) -> ShardFailure {
@@ -92,13 +97,27 @@ impl ShardInheritance {
         let tables = tables
             .filter_map(|(old, new)| Some([old.clone(), build.job.graph.table(*new)?.clone()]));
         let sink = fragment.chain.last().filter(|node| matches!(node.kind, OperatorKind::Sink(_)));
+        let connector = inherited
+            .connector
+            .as_ref()
+            .filter(|_| matches!(fragment.head, FragmentHead::Source { .. }));
+        let ids = fragment.head.tables().into_iter().chain([build.job.graph.errors_table]);
+        let continued = connector.into_iter().flatten().zip(ids);
+        let continued = continued
+            .filter_map(|(old, new)| Some([old.clone(), build.job.graph.table(new)?.clone()]));
         Ok(Some(Box::new(ShardInheritance {
+            offsets: connector.map(|[offsets, _]| offsets.clone()),
             vnodes,
-            tables: tables.collect(),
+            tables: tables.chain(continued).collect(),
             held: if inherited.converted.is_empty() { Vec::new() } else { held()? },
             held_table: build.job.held_table(),
             sink: inherited.sink.clone().zip(sink.map(|node| node.schema.clone())),
         })))
+    }
+
+    /// The offsets of all splits, in the place of the shard's own table.
+    pub fn offsets(&self, ctx: &ShardContext) -> Option<BoxStream<'static, Result<RecordBatch>>> {
+        Some(scan(self.offsets.as_ref()?, None, ctx))
     }
 
     /// Before the operators load their state.
@@ -125,7 +144,11 @@ impl ShardInheritance {
         loop {
             let next = batches.try_next().await?;
             if let Some(stored) = &next {
-                let columns = widened(stored.columns(), &table.desc.schema)?;
+                let mut columns = widened(stored.columns(), &table.desc.schema)?;
+                if table.desc.schema == errors_schema() {
+                    let job = Int32Array::from_value(table.desc.job.0 as i32, stored.num_rows());
+                    columns[table.desc.schema.index_of("job")?] = Arc::new(job);
+                }
                 let keys = table.keys(&columns, stored.num_rows())?;
                 let is_own = keys.iter().map(|key| Some(self.vnodes.contains(&vnode_of(key))));
                 let rows = table.batch(columns, stored.num_rows())?;

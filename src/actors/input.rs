@@ -93,6 +93,11 @@ impl ShardInput {
         matches!(self, ShardInput::Source(source) if source.is_open)
     }
 
+    /// See [`SourceInput::is_held`].
+    pub fn is_held(&self) -> bool {
+        matches!(self, ShardInput::Source(source) if source.is_held)
+    }
+
     /// Waits for input; never returns if none will come. Cancel-safe.
     pub async fn wait(&mut self, gate: &WriteAdmission) -> Result<InputEvent> {
         match self {
@@ -235,6 +240,8 @@ pub struct SourceInput {
     changed: Offsets,
     /// No rows until `Resume`.
     pub paused: bool,
+    /// No rows while its table is rewritten.
+    pub is_held: bool,
     /// No rows until then.
     resumes_at: Option<clock::Instant>,
     backlog: Option<BacklogThrottle>,
@@ -270,6 +277,7 @@ impl SourceInput {
             feed,
             changed,
             paused: false,
+            is_held: false,
             resumes_at: None,
             backlog: None,
             waiting_since: None,
@@ -307,8 +315,12 @@ impl SourceInput {
         Ok(())
     }
 
-    /// Opens the reader.
+    /// Opens the reader; one that is held, when it is released.
     pub async fn start(&mut self) -> Result<()> {
+        if self.is_held {
+            self.stale = true;
+            return Ok(());
+        }
         self.stats.times.lock().blocked_since.get_or_insert_with(clock::unix_millis);
         if eddyline_protocol::ConnectorSpec::has_backlog(&self.opening.spec) || self.is_cdc() {
             // Only the first batch tells how much is unread.
@@ -351,7 +363,7 @@ impl SourceInput {
         if self.is_open {
             return self.feed.next(self.max_rows).await;
         }
-        if self.paused {
+        if self.paused || self.is_held {
             return std::future::pending().await;
         }
         if let Some(backlog) = &self.backlog {

@@ -22,6 +22,7 @@ mod delays;
 mod difference;
 pub mod dispatch;
 mod dml;
+mod dml_batch;
 pub mod epoch_files;
 mod error_log;
 pub mod exchange;

@@ -10,7 +10,7 @@ use crate::aligner::{AlignedInput, BarrierAligner};
 use crate::backfill_throttle::BackfillThrottle;
 use crate::chain::{OperatorChain, ShardContext, ShardFailure, yield_once};
 use crate::difference::ShardDifference;
-use crate::dml::QueuedDml;
+use crate::dml_batch::{DmlBatch, batch_statements};
 use crate::inheritance::ShardInheritance;
 use crate::input::{InputEvent, ShardInput};
 use crate::memory::ShardMemory;
@@ -21,8 +21,8 @@ use eddyline_env::{clock, failpoint};
 use eddyline_operators::IngestEvent;
 use eddyline_operators::time::splits::STATEMENTS;
 use eddyline_protocol::control::ExecutorEvent;
-use eddyline_protocol::watermark::{ReadProgress, Watermark, WatermarkEffect};
-use eddyline_protocol::{Barrier, BarrierKind, BarrierMutation, Edge, ErrorRecord};
+use eddyline_protocol::watermark::{ReadProgress, Watermark};
+use eddyline_protocol::{Barrier, BarrierKind, BarrierMutation, Edge};
 use eddyline_types::{Chunk, Epoch, JobId, Result, ShardId};
 use futures::StreamExt;
 use std::sync::Arc;
@@ -60,6 +60,8 @@ pub struct ShardIdentity {
     pub head_label: String,
     /// Whether the head reads another job's table (its progress is reported).
     pub is_backfill: bool,
+    /// Whether its job is a table with a connector.
+    pub is_table: bool,
 }
 
 /// The event loop of one shard.
@@ -159,7 +161,9 @@ impl ShardTask {
     async fn load(&mut self) -> Result<(), ShardFailure> {
         self.chain.load(&mut self.ctx).await?;
         if let ShardInput::Source(source) = &mut self.input {
-            let mut rows = self.ctx.reader.scan_all(source.offsets_table());
+            let inherited = self.inheritance.as_ref().and_then(|of| of.offsets(&self.ctx));
+            let mut rows = inherited
+                .unwrap_or_else(|| self.ctx.reader.scan_all(source.offsets_table()).boxed());
             while let Some(batch) = rows.next().await {
                 batch
                     .and_then(|b| source.restore(&b))
@@ -401,7 +405,9 @@ impl ShardTask {
     ) -> Result<Vec<oneshot::Sender<Result<Epoch>>>, ShardFailure> {
         self.woke = true;
         match std::mem::take(&mut self.activity) {
-            SourceActivity::Holding(event) => self.input_event(*event).await?,
+            SourceActivity::Holding(event) if !self.input.is_held() => {
+                self.input_event(*event).await?
+            }
             activity => self.activity = activity,
         }
         while self.input.is_open() {
@@ -461,6 +467,9 @@ impl ShardTask {
         // A watermark would make the rest late.
         if self.started && (barrier.kind != BarrierKind::Spill || !watermarks.is_empty()) {
             self.apply_difference(None).await?;
+        }
+        if let ShardInput::Source(source) = &mut self.input {
+            source.is_held = self.identity.is_table && barrier.held.contains(&self.identity.job);
         }
         let replies = self.waiting_input(barrier.epoch).await?;
         // What is upstream of the barrier is readable at its epoch: a backfill reads its first page
@@ -650,6 +659,7 @@ impl ShardTask {
             self.activity = SourceActivity::Asleep;
         }
         let is_awake = matches!(self.activity, SourceActivity::Awake(_))
+            || self.input.is_held()
             || self.chain.has_background_work()
             || (self.entered > 0 && !matches!(self.input, ShardInput::Dml(_)));
         let stats = &self.ctx.stats;
@@ -658,6 +668,16 @@ impl ShardTask {
         stats.errors.store(self.ctx.errors.total(), Ordering::Relaxed);
         stats.epoch.store(injected.barrier.epoch.0, Ordering::Relaxed);
         self.metrics.report(stats);
+        let count = std::mem::take(&mut self.ctx.errors.rejected);
+        if count > 0 && !self.shard_registry.config().catalog.borrow().is_upgrading() {
+            let (attempt, epoch) = (injected.attempt, injected.barrier.epoch);
+            self.shard_registry.report(ExecutorEvent::Rejected {
+                attempt,
+                job: self.identity.job,
+                epoch,
+                count,
+            });
+        }
         self.shard_registry.passed(BarrierAck {
             domain: injected.barrier.domain,
             attempt: injected.attempt,
@@ -686,46 +706,4 @@ fn add_queue(task: &ShardTask) {
     if queued as u64 != get(&task.ctx.stats.queued) {
         task.ctx.stats.queued.store(queued as u64, Ordering::Relaxed);
     }
-}
-
-/// Statements that go through the chain together: their order matters only where a key is changed
-/// twice, and chunks keep the order of rows.
-#[derive(Default)]
-struct DmlBatch {
-    inserts: Vec<Chunk>,
-    changes: Vec<Chunk>,
-    watermark: WatermarkEffect,
-    warnings: Vec<ErrorRecord>,
-    replies: Vec<oneshot::Sender<Result<Epoch>>>,
-    /// Queue capacity, released when the batch is consumed.
-    _permits: Vec<tokio::sync::OwnedSemaphorePermit>,
-}
-
-/// Joins consecutive statements that only insert; many one-row inserts become one chunk.
-fn batch_statements(statements: Vec<QueuedDml>) -> Vec<DmlBatch> {
-    let mut groups: Vec<DmlBatch> = Vec::new();
-    for QueuedDml { changes, reply, capacity } in statements {
-        let joins = changes.changes.is_empty()
-            && groups
-                .last()
-                .is_some_and(|g| g.changes.is_empty() && g.watermark == changes.watermark);
-        if !joins {
-            groups.push(DmlBatch { watermark: changes.watermark, ..DmlBatch::default() });
-        }
-        let group = groups.last_mut().expect("one was just pushed if there was none");
-        group.inserts.extend(changes.inserts);
-        group.changes.extend(changes.changes);
-        group.warnings.extend(changes.warnings);
-        group.replies.push(reply);
-        group._permits.push(capacity);
-    }
-    for group in &mut groups {
-        if group.inserts.len() > 1
-            && let Ok(one) = Chunk::concat(&group.inserts[0].schema(), &group.inserts)
-        {
-            // Different schemas (a table that was altered meanwhile) stay apart.
-            group.inserts = vec![one];
-        }
-    }
-    groups
 }

@@ -131,6 +131,37 @@ async fn import(
     steps::run(session, &DdlStatement::new("IMPORT FOREIGN SCHEMA", steps), &[], cancel).await
 }
 
+fn stays_stale(table: &Relation, error: &Error) -> Notice {
+    Notice::warning(
+        error.sqlstate().0,
+        format!("table \"{}\" stays stale: {}", table.name, with_hint(error)),
+    )
+}
+
+/// Returns the tables that still exist at the source. Fails if none does.
+async fn attach_all<'t>(
+    session: &Session,
+    upstream: &mut UpstreamConnection,
+    tables: &'t [Arc<Relation>],
+    notices: &mut Vec<Notice>,
+    cancel: &CancelToken,
+) -> Result<Vec<&'t Arc<Relation>>> {
+    let (mut found, mut missing) = (Vec::new(), None);
+    for table in tables {
+        match upstream.attach(session, table, false, cancel).await {
+            Err(error) if error.sqlstate() == SqlState::UNDEFINED_TABLE => {
+                notices.push(stays_stale(table, &error));
+                missing = Some(error);
+            }
+            attached => {
+                notices.extend(attached?);
+                found.push(table);
+            }
+        }
+    }
+    missing.filter(|_| found.is_empty()).map_or(Ok(found), Err)
+}
+
 async fn resnapshot(
     session: &mut Session,
     tables: &[Arc<Relation>],
@@ -140,11 +171,9 @@ async fn resnapshot(
     session.check_writable(tag)?;
     let mut notices = Vec::new();
     let mut upstream = UpstreamConnection::default();
-    for table in tables {
-        notices.extend(upstream.attach(session, table, false, cancel).await?);
-    }
+    let found = attach_all(session, &mut upstream, tables, &mut notices, cancel).await?;
     let mut copied = Vec::new();
-    for table in tables {
+    for table in found {
         let table = &current(session, table)?;
         let splits = session.frontend.cluster_stats().await.sources();
         if table_status(&session.frontend.catalog(), &splits, table).phase == CdcTablePhase::Stale {
@@ -169,10 +198,7 @@ async fn resnapshot(
                             && !session.transaction.is_open()
                             && ["0A", "2B"].contains(&&error.sqlstate().0[..2]) =>
                     {
-                        notices.push(Notice::warning(
-                            error.sqlstate().0,
-                            format!("table \"{}\" stays stale: {}", table.name, with_hint(&error)),
-                        ));
+                        notices.push(stays_stale(table, &error));
                         continue;
                     }
                     migrated => notices.extend(migrated?),

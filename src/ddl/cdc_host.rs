@@ -81,6 +81,21 @@ impl CdcHost for FrontendCdcHost {
         })
     }
 
+    fn configure(
+        &self,
+        table: Arc<Relation>,
+        options: std::collections::BTreeMap<String, String>,
+    ) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let change = CatalogChange::Configure {
+                relation: table.id,
+                options,
+                definition: table.definition.clone(),
+            };
+            self.frontend().await?.coordinator().change_catalog(change).await
+        })
+    }
+
     fn execute_as_owner(&self, statement: String) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let frontend = self.frontend().await?;

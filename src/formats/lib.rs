@@ -29,6 +29,7 @@ pub mod parquet;
 pub mod protobuf;
 pub mod testing;
 pub mod transcode;
+pub mod workbook;
 pub mod writer_pool;
 
 pub use binary::{base64, hexadecimal, to_base64, to_base64_url, to_hex};

@@ -18,8 +18,12 @@ const STEP_BYTES: usize = 128 << 10;
 const SIGNATURES: [(&[u8], &str, &str); 9] = [
     (b"PAR1\x15", "a Parquet file", "Use ENCODE PARQUET."),
     (b"Obj\x01", "an Avro container file", "Use ENCODE AVRO."),
-    (b"PK\x03\x04", "a ZIP archive or an Excel workbook", "Unpack it, or save it as CSV."),
-    (b"\xd0\xcf\x11\xe0", "an Excel workbook", "Save it as CSV."),
+    (
+        b"PK\x03\x04",
+        "a ZIP archive or an Excel workbook",
+        "Unpack it, or load it with ENCODE XLSX or as an upload.",
+    ),
+    (b"\xd0\xcf\x11\xe0", "an Excel workbook", "Load it with ENCODE XLSX or as an upload."),
     (b"BZh91AY", "compressed with bzip2", "Use gzip or zstd."),
     (b"\xfd7zXZ\0", "compressed with xz", "Use gzip or zstd."),
     (b"\x04\x22\x4d\x18", "compressed with LZ4", "Use gzip or zstd."),

@@ -132,7 +132,8 @@ async fn health(frontend: &eddyline_session::Frontend) -> [MetricFamily; 4] {
     let backlogs: HashMap<JobId, u64> =
         frontend.sinks().iter().map(|sink| (sink.job, sink.backlog)).collect();
     let gauge = |name, help| MetricFamily { name, kind: "gauge", help, samples: Vec::new() };
-    let mut status = gauge("eddyline_health", "0: healthy, 1: lagging, 2: stalled, 3: failed");
+    let mut status =
+        gauge("eddyline_health", "0: healthy, 1: degraded or lagging, 2: stalled, 3: failed");
     let mut lag = gauge(
         "eddyline_lag_seconds",
         "How far a relation, or a sink's target, is behind the outside world",
@@ -163,7 +164,7 @@ async fn health(frontend: &eddyline_session::Frontend) -> [MetricFamily; 4] {
                 .unwrap_or_default();
             status.samples.push((
                 format!("{labels},reason=\"{reason}\",at_fault=\"{object}\""),
-                f64::from(health.status() as u8),
+                f64::from(health.status().severity()),
             ));
             lag.samples.push((labels.clone(), health.lag_ms as f64 / 1e3));
             target.samples.push((labels.clone(), health.target_ms as f64 / 1e3));

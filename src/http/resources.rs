@@ -153,6 +153,8 @@ struct HealthResource {
     since_ms: Option<u64>,
     cause: Option<String>,
     remedy: Option<&'static str>,
+    /// Records that it or its inputs have rejected, and that are neither replayed nor dismissed.
+    rejected_rows: u64,
 }
 
 impl HealthResource {
@@ -169,6 +171,7 @@ impl HealthResource {
             since_ms: problem.map(|problem| problem.since_ms),
             cause: problem.map(|problem| problem.cause(catalog, user)),
             remedy: problem.map(|problem| problem.reason.remedy),
+            rejected_rows: health.rejected_rows(),
         }
     }
 }

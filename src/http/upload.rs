@@ -10,10 +10,12 @@ use crate::{database, run};
 use actix_web::{HttpMessage, HttpRequest, HttpResponse, web};
 use arrow::array::RecordBatch;
 use eddyline_connect::{FileSnapshot, InferredSchema, encoding_of_name};
+use eddyline_formats::convert::inferred::INFERRED;
 use eddyline_formats::convert::{column_name, match_name};
 use eddyline_formats::transcode::{BYTE_ORDER_MARK, Transcoder};
 use eddyline_protocol::catalog::schema_of;
 use eddyline_protocol::{ColumnDef, Relation};
+use eddyline_session::upload_options::{UPLOAD_OPTIONS, UPLOAD_PREFIX, upload_options};
 use eddyline_session::{CommandTag, Notice, Session, StatementOutcome, inference_notices};
 use eddyline_types::Error;
 use futures::{StreamExt, TryStreamExt};
@@ -33,7 +35,7 @@ enum UploadMode {
 }
 
 #[utoipa::path(post, path = "/v1/tables/{name}/file", operation_id = "uploadFile", summary = "Load a file into a table, inferring its columns; other parameters are options of the format", params(
-    ("format" = Option<String>, Query, description = "csv, json, parquet, avro, or the file's name; default: by Content-Type or content"),
+    ("format" = Option<String>, Query, description = "csv, xlsx, json, parquet, avro, or the file's name; default: by Content-Type or content"),
     ("mode" = inline(Option<UploadMode>), Query, description = "Default: create"),
     ("dry_run" = Option<bool>, Query, description = "Change nothing, and return the first rows")
 ), request_body(content((String = "text/csv", example = "Order ID,Total\n1,12.50\n"), (String = "application/octet-stream"))), responses((status = 200, description = "The rows are durable", body = StatementResult)))]
@@ -70,7 +72,7 @@ pub(crate) async fn post(
         ),
     };
     let format = format.ok_or_else(|| {
-        HttpError::bad_request("parameter \"format\" must be csv, json, parquet or avro")
+        HttpError::bad_request("parameter \"format\" must be csv, xlsx, json, parquet or avro")
     })?;
     let (slot, max_bytes) = (app.admit(&request).await?, app.options.max_json_bytes);
     let mut session = app.session(&request, None, vec![])?;
@@ -113,6 +115,48 @@ fn format_of_content(content: &[u8]) -> &'static str {
     }
 }
 
+/// The clause by which a new table reads later files as it has read this one.
+fn kept_options(file: &FileSnapshot) -> String {
+    let kept =
+        file.spec.encode_options.iter().filter(|(name, _)| UPLOAD_OPTIONS.contains(&name.as_str()));
+    let kept = kept
+        .map(|(name, value)| format!("{UPLOAD_PREFIX}{name} = '{}'", value.replace('\'', "''")));
+    format!(" WITH ({})", Vec::from_iter(kept).join(", "))
+}
+
+/// Infers a file's fields and sets its options. Those of an existing table settle what the request
+/// and the file leave open.
+async fn infer(file: &mut FileSnapshot, table: Option<&Relation>) -> Result<InferredSchema, Error> {
+    let columns = table.iter().flat_map(|table| &table.columns);
+    let texts = columns.filter(|column| column.ty.data_type == arrow::datatypes::DataType::Utf8);
+    let texts = Vec::from_iter(texts.map(|column| column.name.clone()));
+    let mut stored =
+        table.map(|table| upload_options(&table.definition)).transpose()?.unwrap_or_default();
+    let is_inferred = stored.remove(INFERRED).or(table.is_none().then(|| "true".to_owned()));
+    let mut inferred = file.infer(&texts).await;
+    let own = inferred.iter().flat_map(|schema| schema.options.keys().copied());
+    let known = Vec::from_iter(
+        own.chain(file.spec.encode_options.keys().map(String::as_str)).map(str::to_owned),
+    );
+    let is_separator = |name: &str| name.ends_with("_separator");
+    let is_text = !["parquet", "avro"].contains(&file.spec.encode.as_str());
+    stored.retain(|name, _| {
+        (is_text || name == "date_order")
+            && known.iter().all(|own| own != name && !(is_separator(own) && is_separator(name)))
+    });
+    if !stored.is_empty() {
+        file.spec.encode_options.extend(stored);
+        inferred = file.infer(&texts).await;
+    }
+    let mut schema = inferred?;
+    schema.options.remove(INFERRED);
+    schema.configure(&mut file.spec);
+    if let Some(value) = is_inferred {
+        file.spec.encode_options.entry(INFERRED.to_owned()).or_insert(value);
+    }
+    Ok(schema)
+}
+
 async fn load(
     session: &mut Session,
     mut file: FileSnapshot,
@@ -120,22 +164,21 @@ async fn load(
     mode: UploadMode,
     is_dry_run: bool,
 ) -> Result<StatementOutcome, HttpError> {
-    let existing = find(&session.catalog(), name).ok();
-    let texts = Vec::from_iter(
-        existing
-            .iter()
-            .flat_map(|table| &table.columns)
-            .filter(|column| column.ty.data_type == arrow::datatypes::DataType::Utf8)
-            .map(|column| column.name.clone()),
-    );
-    let (schema, table) = (file.infer(&texts).await?, RelationName::parse(name).quoted());
-    schema.configure(&mut file.spec);
+    let existing = find(&session.catalog(), name).ok().filter(|_| mode != UploadMode::Create);
+    let (schema, table) =
+        (infer(&mut file, existing.as_deref()).await?, RelationName::parse(name).quoted());
     let mut notices = inference_notices(&schema);
     run::one(session, "BEGIN", &[]).await?;
     match mode {
         UploadMode::Create => {
-            run::one(session, &format!("CREATE TABLE {table} ({})", schema.column_list()), &[])
-                .await?;
+            let options =
+                if session.catalog().is_upgrading() { String::new() } else { kept_options(&file) };
+            run::one(
+                session,
+                &format!("CREATE TABLE {table} ({}){options}", schema.column_list()),
+                &[],
+            )
+            .await?;
             notices
                 .insert(0, Notice::notice(format!("inferred columns: {}", schema.column_list())));
         }

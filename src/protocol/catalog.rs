@@ -375,6 +375,12 @@ pub struct Catalog {
         serialize_with = "crate::codec::added_in::<27, _, _>"
     )]
     pub holds: BTreeMap<ObjectId, crate::hold::TableHold>,
+    /// By job.
+    #[serde(
+        deserialize_with = "crate::codec::since::<27, _, _>",
+        serialize_with = "crate::codec::added_in::<27, _, _>"
+    )]
+    pub rejections: BTreeMap<ObjectId, crate::rejections::Rejections>,
 }
 
 impl Catalog {

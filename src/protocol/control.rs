@@ -195,6 +195,15 @@ pub enum ExecutorEvent {
         attempt: u64,
         job: JobId,
     },
+    /// A shard has [rejected](crate::rejections) input in an epoch. Sent before its `Collected`.
+    Rejected {
+        /// Echo of the inject call.
+        #[serde(serialize_with = "crate::codec::needs::<27, _, _>")]
+        attempt: u64,
+        job: JobId,
+        epoch: Epoch,
+        count: u64,
+    },
 }
 
 /// The node's actors, as meta sees them.

@@ -3,6 +3,7 @@
 
 use crate::catalog::BoundInput;
 use crate::cdc::AUTO_SCHEMA_CHANGE;
+use crate::hold::HoldReason;
 use crate::plan::EdgeFrom;
 use crate::{Catalog, Edge, FragmentHead, Relation};
 use eddyline_types::{ObjectId, SqlState};
@@ -54,7 +55,8 @@ impl BoundInput {
 impl Catalog {
     /// A hold begins before the table's reader publishes its fault.
     pub fn fault_of(&self, id: ObjectId) -> Option<&RelationFault> {
-        self.faults.get(&id).or_else(|| self.hold_of(id).map(|_| &RelationFault::Copying))
+        let hold = self.hold_of(id).filter(|reason| *reason != HoldReason::RenamedColumn);
+        self.faults.get(&id).or(hold.map(|_| &RelationFault::Copying))
     }
 
     /// Describes the faults of some relations, and of those that they get their rows from.
@@ -97,6 +99,10 @@ impl Catalog {
             Some(format!("table \"{}\" {problem} (see eddy_catalog.cdc_tables)", table.name))
         };
         let lags = relations.iter().filter_map(|id| self.describe_lag(*id));
+        let renamed =
+            upstream.iter().filter(|id| self.hold_of(**id) == Some(HoldReason::RenamedColumn));
+        let lags =
+            lags.chain(renamed.filter_map(|id| self.displaced_column(self.relations.get(id)?)));
         upstream.iter().filter_map(describe).chain(lags.collect::<BTreeSet<_>>()).collect()
     }
 

@@ -17,7 +17,7 @@ const HELD_TABLES: u32 = 1 << 31;
 /// Per table. A feed that is further behind gets the commits of the earlier ones.
 const KEPT_GAPS: usize = 16;
 
-/// Why a captured table holds its readers.
+/// Why a captured table, or a reader of one, holds its readers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HoldReason {
     /// It lacks rows, but each that it has is right.
@@ -26,6 +26,9 @@ pub enum HoldReason {
     Copy,
     /// It waits for RESNAPSHOT, and so do change feeds.
     Stale,
+    /// It is a view or sink with a [displaced column](Catalog::displaced_column), and waits for its
+    /// replacement.
+    RenamedColumn,
 }
 
 /// An entry of [`Catalog::holds`].

@@ -1,9 +1,9 @@
 //! State that a job takes over at a swap, from its own earlier plan or from its predecessor.
 
 use crate::catalog::{Catalog, CatalogChange, Job};
-use crate::plan::OperatorKind;
+use crate::plan::{FragmentHead, OperatorKind};
 use crate::table::TableDesc;
-use eddyline_types::TableId;
+use eddyline_types::{JobId, TableId};
 use serde::{Deserialize, Serialize};
 
 /// What a job's shards read before their first epoch. All tables are as last committed.
@@ -12,6 +12,29 @@ pub struct InheritedState {
     /// Tables whose columns are widened, each with the table that takes its rows.
     pub converted: Vec<(TableDesc, TableId)>,
     pub sink: Option<SinkPredecessor>,
+    /// The offsets and the error records of a table that is rewritten.
+    pub connector: Option<[TableDesc; 2]>,
+}
+
+impl Job {
+    /// The offsets of a table's connector.
+    fn offsets_table(&self) -> Option<&TableDesc> {
+        let heads = || self.graph.fragments.iter().map(|fragment| &fragment.head);
+        heads().find(|head| matches!(head, FragmentHead::Dml { .. }))?;
+        let source = heads().find(|head| matches!(head, FragmentHead::Source { .. }))?;
+        self.graph.table(*source.tables().first()?)
+    }
+
+    /// Whether it is a table that reads from a connector.
+    pub fn is_fed_table(&self) -> bool {
+        self.offsets_table().is_some()
+    }
+
+    /// Whether it is a table whose connector continues at the offsets of its predecessor. Neither
+    /// reads from when it is staged until the swap.
+    pub fn continues_reading(&self) -> bool {
+        self.options.is_held_until_commit && self.is_fed_table()
+    }
 }
 
 /// The rows that the target of a replaced upsert sink may have are among these.
@@ -46,9 +69,37 @@ impl Catalog {
             }
             _ => None,
         };
+        let is_handed_over = |change: &CatalogChange| matches!(change, CatalogChange::Handover(of) if of.job == job.id.into());
         InheritedState {
             converted: converted.map(|(old, new)| (old.clone(), new.id)).collect(),
             sink: changes.iter().find_map(predecessor),
+            connector: self
+                .rewritten_table(job.id)
+                .filter(|_| changes.iter().any(is_handed_over))
+                .and_then(|old| {
+                    Some([
+                        old.offsets_table()?.clone(),
+                        old.graph.table(old.graph.errors_table)?.clone(),
+                    ])
+                }),
         }
+    }
+
+    /// The table whose offsets a staged one will take over.
+    fn rewritten_table(&self, successor: JobId) -> Option<&Job> {
+        self.jobs.get(&successor).filter(|job| job.continues_reading())?;
+        Some(self.jobs.get(&self.staged.get(&successor.into())?.replaces?.old.into())?)
+    }
+
+    /// The tables whose connectors must not read, because a successor has or will have their offsets.
+    pub fn stopped_readers(&self) -> impl Iterator<Item = JobId> {
+        self.staged.keys().filter_map(|id| {
+            let replaced = self.jobs.get(&(*id).into()).filter(|_| self.replaced.contains_key(id));
+            Some(
+                self.rewritten_table((*id).into())
+                    .or(replaced.map(AsRef::as_ref).filter(|job| job.is_fed_table()))?
+                    .id,
+            )
+        })
     }
 }

@@ -40,6 +40,7 @@ pub mod node;
 pub mod persistent;
 pub mod plan;
 pub mod privileges;
+pub mod rejections;
 pub mod replacement;
 pub mod resource_group;
 pub mod role;

@@ -58,6 +58,9 @@ impl MetaState {
         if let (Some(graph), Some(job)) = (graph, catalog.jobs.get_mut(&new.id.into())) {
             Arc::make_mut(job).graph = graph;
         }
+        if new.cdc_source().is_some() {
+            self.hold_displaced(self.catalog.with_dependents([new.id]));
+        }
         Ok(ChangeOutcome::Done)
     }
 
@@ -79,7 +82,7 @@ impl MetaState {
                 .columns
                 .iter()
                 .chain(&new.columns)
-                .any(|column| column.is_reserved() || column.generated.is_some());
+                .any(|column| column.is_placeholder() || column.generated.is_some());
         let output_of = |upstream| self.catalog.output_of(upstream);
         let fits = if may_project {
             graph.adopt_ids(job.id, &job.graph, output_of)

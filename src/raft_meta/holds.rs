@@ -15,13 +15,28 @@ impl MetaState {
             let catalog = &self.catalog;
             let readers = catalog.with_dependents([*id]);
             let tables = readers.iter().filter_map(|id| catalog.relations.get(id)?.table);
-            let Some(committed) = tables.map(|table| self.committed(table)).max() else { continue };
+            let committed = tables.map(|table| self.committed(table)).max().unwrap_or_default();
+            if !catalog.relations.contains_key(id) {
+                continue;
+            }
             let all = &mut Arc::make_mut(&mut self.catalog).holds;
             let mut hold = all.remove(id).unwrap_or_default();
             hold.set(*reason, committed);
             all.extend((hold != TableHold::default()).then_some((*id, hold)));
         }
         ChangeOutcome::Done
+    }
+
+    /// Holds those of some relations that read a displaced column, and releases the others.
+    pub(crate) fn hold_displaced(&mut self, readers: impl IntoIterator<Item = ObjectId>) {
+        let catalog = self.catalog.clone();
+        let change = |id: ObjectId| {
+            let reader = catalog.relations.get(&id).filter(|reader| reader.has_job())?;
+            let reason = catalog.displaced_column(reader).map(|_| HoldReason::RenamedColumn);
+            let is_held = catalog.hold_of(id) == Some(HoldReason::RenamedColumn);
+            (is_held != reason.is_some() && Rule::Holds.holds(&catalog)).then_some((id, reason))
+        };
+        self.set_holds(&Vec::from_iter(readers.into_iter().filter_map(change)));
     }
 
     /// A new captured table holds from the start, so that no reader can precede the hold.

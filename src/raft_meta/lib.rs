@@ -25,6 +25,7 @@ pub mod meta;
 mod objects;
 pub mod placement;
 mod raft;
+mod rejections;
 mod replace;
 pub mod request;
 mod resource_groups;

@@ -119,6 +119,7 @@ impl MetaState {
             C::Advisory(change) => self.change_advisory_locks(change),
             C::Store(change) => Ok(self.change_store(change)),
             C::Spend(spend) => self.spend(spend),
+            C::Rejections(change) => self.change_rejections(change),
             C::SetHolds(holds) => Ok(self.set_holds(holds)),
             // The commit gate acts on it.
             C::Handover(_) => Ok(ChangeOutcome::Done),

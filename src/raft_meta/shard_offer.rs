@@ -49,7 +49,9 @@ impl OfferedBarrier {
     }
 
     pub fn conditions(&self) -> impl Iterator<Item = &ExecutorEvent> {
-        self.events.iter().filter(|event| matches!(event, ExecutorEvent::Conditions { .. }))
+        self.events.iter().filter(|event| {
+            matches!(event, ExecutorEvent::Conditions { .. } | ExecutorEvent::Rejected { .. })
+        })
     }
 }
 
@@ -96,6 +98,7 @@ impl ShardOffer {
         match event {
             ExecutorEvent::Collected { epoch, .. }
             | ExecutorEvent::Uploaded { epoch, .. }
+            | ExecutorEvent::Rejected { epoch, .. }
             | ExecutorEvent::Conditions { epoch, .. } => {
                 let Some(barrier) = self.barriers.get_mut(epoch) else { return };
                 barrier.events.push(event.clone());

@@ -512,6 +512,7 @@ impl MetaState {
         catalog.failed_jobs.extend(failures);
         catalog.staged.retain(|id, _| !ids.contains(id));
         catalog.followed.retain(|relation, _| !ids.contains(relation));
+        catalog.rejections.retain(|job, _| !ids.contains(job));
         catalog.holds.retain(|table, _| !ids.contains(table));
         catalog.faults.retain(|relation, _| !ids.contains(relation));
         catalog.lagging.retain(|job, _| !ids.contains(&ObjectId::from(*job)));

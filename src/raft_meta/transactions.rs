@@ -225,6 +225,7 @@ impl MetaState {
             }
             self.restart_subscription(*new);
             self.pass_on_hold(*old, *new);
+            self.pass_on_rejections(*old, *new);
             if Rule::OnlineChanges.holds(&self.catalog) {
                 self.record_swap(*old, *new);
                 let relation = self.published(*new)?;
@@ -241,6 +242,7 @@ impl MetaState {
                 }
             }
         }
+        self.hold_displaced(pairs.iter().map(|(_, new)| *new));
         pairs
             .iter()
             .try_for_each(|(_, new)| self.check_references(self.published(*new)?))

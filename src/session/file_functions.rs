@@ -92,7 +92,8 @@ impl Session {
 
 /// What inference has decided besides the columns.
 pub fn inference_notices(schema: &InferredSchema) -> Vec<Notice> {
-    let options =
-        (!schema.options.is_empty()).then(|| format!("detected {}", schema.option_list()));
+    let options = Some(schema.option_list())
+        .filter(|list| !list.is_empty())
+        .map(|list| format!("detected {list}"));
     options.iter().chain(&schema.notes).map(Notice::notice).collect()
 }

@@ -69,6 +69,7 @@ pub use defaults::{column_defaults, current_defaults};
 pub use eddyline_planner::deploy::ApplyRequest;
 pub use eddyline_planner::upgrade::migrated_catalog;
 pub use eddyline_serving::feed::{ChangeBatch, FeedEvent, FeedStart as FeedFrom};
+pub use eddyline_sql::parse::upload_options;
 pub use eddyline_sql::statement::{CopyIn, CopyOptions};
 pub use eddyline_sql::{parse, redacted_definition, unparsed_without_secrets, without_secrets};
 pub use eddyline_system::SystemState;

@@ -159,13 +159,15 @@ impl ShellState {
                 return true;
             }
             "\\watch" => return self.watch(client, argument, input).await,
-            "\\i" => match std::fs::read_to_string(argument) {
-                Ok(text) => text,
-                Err(error) => {
-                    eprintln!("{argument}: {error}");
-                    return false;
+            "\\i" => {
+                match crate::input::open_text(argument.as_ref()).and_then(std::io::read_to_string) {
+                    Ok(text) => text,
+                    Err(error) => {
+                        eprintln!("{argument}: {error}");
+                        return false;
+                    }
                 }
-            },
+            }
             "\\d" if !argument.is_empty() => format!("DESCRIBE {argument}"),
             "\\d" => relations("'r', 'v', 'm', 'f', 's', 'S'"),
             "\\dt" => relations("'r'"),

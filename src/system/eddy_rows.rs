@@ -49,9 +49,9 @@ system_tables! {
         name: String,
         /// Kind of relation.
         kind: String,
-        /// `healthy`, `lagging`, `stalled` or `failed`.
+        /// `healthy`, `degraded`, `lagging`, `stalled` or `failed`.
         status: String,
-        /// The status as a number from 0 to 3, for sorting.
+        /// The status as a number from 0 to 3, for sorting. `degraded` and `lagging` are 1.
         severity: i32,
         /// End-to-end lag, including that of its sources and, for a sink, delivery.
         lag_ms: u64,
@@ -67,6 +67,8 @@ system_tables! {
         cause: Option<String>,
         /// What to do about it.
         remedy: Option<String>,
+        /// Records that it or its inputs have rejected, and that are neither replayed nor dismissed.
+        rejected_rows: u64,
     }
 
     /// One row per job: why it is slow, and why it is large. Rates cover the last few seconds.

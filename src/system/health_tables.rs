@@ -19,7 +19,7 @@ pub(super) fn table(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
                 name: relation.name.clone(),
                 kind: relation.kind().name().into(),
                 status: health.status().name().into(),
-                severity: health.status() as i32,
+                severity: health.status().severity().into(),
                 lag_ms: health.lag_ms,
                 target_ms: health.target_ms,
                 reason: problem.map(|problem| problem.reason.code.into()),
@@ -29,6 +29,7 @@ pub(super) fn table(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
                 since: TimestampValue::of_millis(problem.map_or(0, |problem| problem.since_ms)),
                 cause: problem.map(|problem| problem.cause(&catalog, &ctx.user)),
                 remedy: problem.map(|problem| problem.reason.remedy.into()),
+                rejected_rows: health.rejected_rows(),
             });
         }
     })

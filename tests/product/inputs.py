@@ -115,28 +115,32 @@ class Topic:
 
 
 class Files:
+    """No view reads `weight`, whose type is too narrow for a fraction."""
+
     tables = ("visits",)
-    COLUMNS = "id int, code int"
 
     def __init__(self, world):
         self.world, self.folder = world, world.folder / "visits"
         self.folder.mkdir()
-        world.oracle.run(f"CREATE TABLE visits ({self.COLUMNS})")
+        self.weight_type = "int"
+        world.oracle.run("CREATE TABLE visits (id int, code int)")
 
     def definitions(self):
         return [
-            f"""CREATE TABLE visits ({self.COLUMNS}) APPEND ONLY
+            f"""CREATE TABLE visits (id int, code int, weight {self.weight_type}) APPEND ONLY
             WITH (connector = 'file', path = '{self.folder}/*.csv', poll_interval = '100ms', settle = '0ms')
             FORMAT PLAIN ENCODE CSV"""
         ]
 
-    def write(self, chance):
+    def write(self, chance, weight=1):
         """Files are read by several shards, so it waits for the one before."""
         self.world.settle()
         number, code = self.world.number(), chance.randrange(ITEMS)
-        text = chance.choice(["id,code\n{0},{1}\n", "code;id\r\n{1};{0}\r\n"])
+        text = chance.choice(
+            ["id,code,weight\n{0},{1},{2}\n", "code;id;weight\r\n{1};{0};{2}\r\n"]
+        )
         unfinished = self.folder / "unfinished"
-        unfinished.write_text(text.format(number, code), newline="")
+        unfinished.write_text(text.format(number, code, weight), newline="")
         unfinished.rename(self.folder / f"{number:05}.csv")
         self.world.oracle.run(f"INSERT INTO visits VALUES ({number}, {code})")
 

@@ -1,5 +1,7 @@
 """What docs/health.md advises for each reason of a failed object."""
 
+from product.inputs import Files
+
 
 def resnapshot(world, name):
     kind = "SOURCE" if name == "shop" else "TABLE"
@@ -15,7 +17,14 @@ def create_again(world, name):
     world.apply()
 
 
+def widen_and_replay(world, name):
+    world.inputs[Files].weight_type = "numeric"
+    world.apply()
+    world.run(f"REPLAY ERRORS OF {name}")
+
+
 REMEDIES = {
+    "rejected_rows": widen_and_replay,
     "incomplete": resnapshot,
     "quarantined": lambda world, _: world.run("RECOVER"),
     "needs_rebuild": lambda world, name: world.run(f"REPAIR MATERIALIZED VIEW {name}"),

@@ -10,6 +10,7 @@ import psycopg
 from databases.test_migrations import is_postgres
 from harness import TIMEOUT, server_scope, unique_name
 from product.consumers import CONSUMERS
+from product.inputs import Captured
 from product.steps import STEPS
 from product.views import QUERIES
 from product.world import World
@@ -46,6 +47,9 @@ def play(scenario, folder, upstream, oracle, patience=TIMEOUT):
     with server_scope():
         folder = Path(tempfile.mkdtemp(dir=folder))
         world = World(folder, upstream, oracle, scenario.project, patience)
+        if Captured in world.inputs:
+            # The first snapshot has rows.
+            world.write(Captured, random.Random(0), 4)
         world.apply()
         world.run("WAIT")
         world.settle()

@@ -7,7 +7,7 @@ The order of two inputs' commits is unknown, so a step writes to only one of the
 import time
 
 from databases.test_migrations import is_postgres, retype
-from product.inputs import Captured, Local
+from product.inputs import Captured, Files, Local
 
 STEPS = {}
 
@@ -89,6 +89,20 @@ def restore(world, chance):
         world.write(kind, chance, 3)
         world.settle()
     world.restore("step")
+
+
+@step
+def wider_file(world, chance):
+    if Files in world.inputs:
+        world.inputs[Files].write(chance, weight=1.5)
+        world.record()
+
+
+@step
+def resnapshot(world, chance):
+    if Captured in world.inputs:
+        world.run(f"ALTER TABLE {chance.choice(Captured.tables)} RESNAPSHOT")
+        world.write(Captured, chance, 5)
 
 
 @migration

@@ -15,9 +15,7 @@ from product.scenarios import Scenario, check, drawn, play, shrunk
 from product.steps import STEPS
 from product.views import QUERIES
 
-# The other steps copy or rewrite a captured table. Meanwhile its source's other tables
-# go on, so consumers may see rows that never existed.
-DRAWN_STEPS = "write write edit_view apply_again kill rescale"
+DRAWN_STEPS = " ".join(["write", *STEPS])
 
 
 @pytest.fixture(scope="module")

@@ -137,7 +137,7 @@ class World:
                 found for one in self.consumers if (found := self.difference(one))
             ]
             faults = self.server.rows(
-                "SELECT DISTINCT at_fault, reason, cause FROM eddy_catalog.health WHERE status = 'failed' ORDER BY 1"
+                "SELECT DISTINCT at_fault, reason, cause FROM eddy_catalog.health WHERE status IN ('degraded', 'failed') ORDER BY 1"
             )
             if not differences and not faults:
                 return
@@ -155,5 +155,5 @@ class World:
             time.sleep(0.05)
 
     def has_changed(self, cause):
-        causes = "SELECT cause FROM eddy_catalog.health WHERE status = 'failed'"
+        causes = "SELECT cause FROM eddy_catalog.health WHERE status IN ('degraded', 'failed')"
         return (cause,) not in self.server.rows(causes)

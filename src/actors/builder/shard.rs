@@ -172,6 +172,7 @@ impl ShardRegistry {
             head_label: source
                 .map_or(head, |source| format!("{} \"{}\"", source.kind().name(), source.name)),
             is_backfill: matches!(fragment.head, FragmentHead::Backfill { .. }),
+            is_table: build.job.is_fed_table(),
         }
     }
 

@@ -121,6 +121,7 @@ impl ArbiterNode {
                 | ExecutorEvent::RowIds { .. }
                 | ExecutorEvent::StartFailed { .. }
                 | ExecutorEvent::Slow { .. }
+                | ExecutorEvent::Rejected { .. }
                 | ExecutorEvent::Stalled { .. } => {}
             }
         }
@@ -179,6 +180,7 @@ fn views_follow_and_survive_a_restart() {
                     | ExecutorEvent::RowIds { .. }
                     | ExecutorEvent::StartFailed { .. }
                     | ExecutorEvent::Slow { .. }
+                    | ExecutorEvent::Rejected { .. }
             ) {}
             node.barrier(if round % 2 == 0 { BarrierKind::Plain } else { BarrierKind::Checkpoint })
                 .await;

@@ -236,6 +236,7 @@ impl WorkerCluster {
                     | ExecutorEvent::RowIds { .. }
                     | ExecutorEvent::StartFailed { .. }
                     | ExecutorEvent::Slow { .. }
+                    | ExecutorEvent::Rejected { .. }
                     | ExecutorEvent::Stalled { .. },
                 ) => {}
             }
@@ -278,6 +279,7 @@ fn spread_jobs_give_what_they_give_on_one_node() {
                         | ExecutorEvent::RowIds { .. }
                         | ExecutorEvent::StartFailed { .. }
                         | ExecutorEvent::Slow { .. }
+                        | ExecutorEvent::Rejected { .. }
                 )))
             ) {}
             if round % 3 == 1 {

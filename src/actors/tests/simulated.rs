@@ -310,6 +310,7 @@ impl EngineSimulation {
                 | ExecutorEvent::RowIds { .. }
                 | ExecutorEvent::StartFailed { .. }
                 | ExecutorEvent::Slow { .. }
+                | ExecutorEvent::Rejected { .. }
                 | ExecutorEvent::Stalled { .. } => {}
             }
         }

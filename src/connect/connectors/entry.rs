@@ -23,7 +23,7 @@ pub(super) type ReplayFn = for<'a> fn(
     &'a ColumnDefaults,
     &'a [UndecodedRecord],
     &'a AccessPolicy,
-) -> BoxFuture<'a, Result<(RecordBatch, Vec<Error>)>>;
+) -> BoxFuture<'a, Result<(RecordBatch, Vec<(usize, Error)>)>>;
 
 pub(super) type UnsubscribeFn = fn(ConnectorSpec, String) -> BoxFuture<'static, Result<()>>;
 

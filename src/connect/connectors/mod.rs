@@ -164,7 +164,7 @@ pub async fn replay_records(
     defaults: &ColumnDefaults,
     records: &[UndecodedRecord],
     access: &AccessPolicy,
-) -> Result<(RecordBatch, Vec<Error>)> {
+) -> Result<(RecordBatch, Vec<(usize, Error)>)> {
     (source(spec)?.replay)(&common::of_source(spec)?.own, defaults, records, access).await
 }
 

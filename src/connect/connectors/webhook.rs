@@ -188,7 +188,8 @@ pub fn webhook_rows<'h>(
     let webhook = WebhookSpec::parse(&crate::common::of_source(spec)?.own)?;
     webhook.check(&header, body)?;
     if spec.encode == "bytes" {
-        let mut columns = RowBatchBuilder::new(&spec.columns, defaults);
+        let is_inferred = eddyline_formats::convert::inferred::is_inferred(spec);
+        let mut columns = RowBatchBuilder::new(&spec.columns, defaults).inferred(is_inferred);
         columns.append(|row| row.set(0, &Datum::Bytes(body.into()))).map_err(|(error, _)| error)?;
         return columns.finish();
     }

@@ -6,6 +6,7 @@ use crate::network::aws::glue::{self, GlueRegistry};
 use crate::messages::schema_registry::SchemaRegistry;
 use crate::options::{OptionReader, invalid};
 use eddyline_formats::convert::TickUnit;
+use eddyline_formats::convert::inferred::INFERRED;
 use eddyline_formats::convert::locale::TextLocale;
 use eddyline_formats::csv::{CsvFormat, CsvOptions, CsvWriter};
 use eddyline_formats::decoder::MessageEncoding;
@@ -37,7 +38,7 @@ const EMPTY_ENCODING: EncodingEntry = EncodingEntry {
     write_files: None,
 };
 
-static ENCODINGS: [EncodingEntry; 6] = [
+static ENCODINGS: [EncodingEntry; 7] = [
     EncodingEntry {
         names: &["avro"],
         schema_kind: Some("AVRO"),
@@ -59,25 +60,7 @@ static ENCODINGS: [EncodingEntry; 6] = [
                 .and_then(|_| csv_format(options))
                 .map(MessageEncoding::Csv)
         }),
-        read_files: Some(|options| {
-            let (has_delimiter, without_header) =
-                (options.text("delimiter").is_some(), !has_header(options)?);
-            let skip_lines = options.number("skip_lines", 0, 0)? as usize;
-            let is_header_stated =
-                options.text("header").or(options.text("without_header")).is_some();
-            let format = CsvFormat {
-                skips_initial_space: options.flag("skip_initial_space", false)?,
-                skips_empty_rows: options.flag("skip_empty_rows", false)?,
-                ..csv_format(options)?
-            };
-            Ok(FileEncoding::Csv(CsvOptions {
-                format,
-                has_delimiter,
-                without_header,
-                is_header_stated,
-                skip_lines,
-            }))
-        }),
+        read_files: Some(csv_files),
         write_files: Some(|options| {
             let writer = CsvWriter {
                 delimiter: csv_delimiter(options, b'"')?,
@@ -110,6 +93,8 @@ static ENCODINGS: [EncodingEntry; 6] = [
         write_messages: Some(|options| Ok(options.text("message").map(str::to_owned))),
         ..EMPTY_ENCODING
     },
+    // A file's first bytes say whether it is a workbook.
+    EncodingEntry { names: &["xlsx"], read_files: Some(csv_files), ..EMPTY_ENCODING },
 ];
 
 /// Looks up the encoding and parses its options for one use. `verb` is `read` or `write`.
@@ -206,6 +191,27 @@ fn csv_delimiter(options: &mut OptionReader<'_>, quote: u8) -> Result<u8> {
     })
 }
 
+fn csv_files(options: &mut OptionReader<'_>) -> Result<FileEncoding> {
+    let (has_delimiter, without_header) =
+        (options.text("delimiter").is_some(), !has_header(options)?);
+    let skip_lines = options.number("skip_lines", 0, 0)? as usize;
+    let is_header_stated = options.text("header").or(options.text("without_header")).is_some();
+    let format = CsvFormat {
+        skips_initial_space: options.flag("skip_initial_space", false)?,
+        skips_empty_rows: options.flag("skip_empty_rows", false)?,
+        has_trailing_delimiter: options.flag("trailing_delimiter", false)?,
+        comment: options.text("comment").map(|_| options.character("comment", b'#')).transpose()?,
+        ..csv_format(options)?
+    };
+    Ok(FileEncoding::Csv(CsvOptions {
+        format,
+        has_delimiter,
+        without_header,
+        is_header_stated,
+        skip_lines,
+    }))
+}
+
 fn csv_format(options: &mut OptionReader<'_>) -> Result<CsvFormat> {
     let quote = options.character("quote", b'"')?;
     let null = options.text("null").unwrap_or_default().into();
@@ -238,7 +244,12 @@ fn locale(options: &mut OptionReader<'_>) -> Result<TextLocale> {
             "options \"decimal_separator\" and \"thousands_separator\" must be different",
         ));
     }
-    Ok(TextLocale { date_order, decimal, thousands })
+    options.flag(INFERRED, false)?;
+    let century_start = options.parse::<u16>("century_start", "a year")?;
+    if let Some(year) = century_start.filter(|year| !(1000..=9900).contains(year)) {
+        return Err(invalid("century_start", &year.to_string(), "a year from 1000 to 9900"));
+    }
+    Ok(TextLocale { date_order, century_start, decimal, thousands })
 }
 
 pub(crate) fn json_options(options: &mut OptionReader<'_>) -> Result<JsonOptions> {

@@ -259,17 +259,18 @@ impl UndecodedRecord {
     }
 }
 
-/// Decodes error records with the current columns. Returns the decoded rows and the remaining
-/// errors.
+/// Decodes error records with the current columns. Returns the decoded rows, and the position
+/// and error of each other record.
 pub(crate) async fn replay(
     spec: &ConnectorSpec,
     defaults: &ColumnDefaults,
     records: &[UndecodedRecord],
-) -> Result<(RecordBatch, Vec<Error>)> {
+) -> Result<(RecordBatch, Vec<(usize, Error)>)> {
     let format = MessageFormat::parse(spec, spec.columns.len())?;
     let (mut decoder, mut refused) =
         (format.decoder(RowBatchBuilder::of_source(spec, defaults, &[]))?, Vec::new());
-    for record in records {
+    let mut origins = Vec::new();
+    for (at, record) in records.iter().enumerate() {
         loop {
             let decoded = record.whole().map_err(DecodeFailure::from).and_then(|value| {
                 decoder.with_wire_format([None, Some(value)], |decoder, [_, value]| {
@@ -281,8 +282,8 @@ pub(crate) async fn replay(
                     let schema = decoder.request_schema(id).await?;
                     decoder.load_schema(id, schema);
                 }
-                Err(DecodeFailure::Rejected((error, _))) => break refused.push(error),
-                Ok(_) => break,
+                Err(DecodeFailure::Rejected((error, _))) => break refused.push((at, error)),
+                Ok(_) => break origins.resize(decoder.columns().rows(), at),
             }
         }
     }
@@ -292,6 +293,8 @@ pub(crate) async fn replay(
         actions.iter().map(|one| Some(*one == RowAction::Put.weight())).collect();
     let partial =
         || Error::unsupported("a delete, or an update without all its values, cannot be replayed");
-    refused.extend(std::iter::repeat_with(partial).take(is_insert.false_count()));
+    let others =
+        origins.into_iter().zip(&is_insert).filter(|(_, is_insert)| *is_insert == Some(false));
+    refused.extend(others.map(|(at, _)| (at, partial())));
     Ok((arrow::compute::filter_record_batch(&rows, &is_insert)?, refused))
 }

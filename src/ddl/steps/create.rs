@@ -75,6 +75,15 @@ pub(super) struct SuccessorOptions<'a> {
     pub predecessor: Option<[ObjectId; 2]>,
 }
 
+/// See [`eddyline_protocol::Job::continues_reading`].
+fn continues_reading(create: &CreateRelation, successor: Option<SuccessorOptions<'_>>) -> bool {
+    let mut heads =
+        create.graph.iter().flat_map(|graph| &graph.fragments).map(|fragment| &fragment.head);
+    successor.is_some()
+        && create.relation.kind() == RelationKind::Table
+        && heads.any(|head| matches!(head, eddyline_protocol::FragmentHead::Source { .. }))
+}
+
 /// Whether a new job would act for good on rows that its own transaction is about to change.
 fn precedes_differences(session: &Session, new: &NewRelation, pending: &[CatalogChange]) -> bool {
     let is_rewired = |change: &CatalogChange| match change {
@@ -166,6 +175,7 @@ impl DdlRun<'_> {
             new.staging =
                 Some(StagingOwner { replaces, ..staging::begin(session, &new, cancel).await? });
             new.options.is_held_until_commit = predecessor.is_some()
+                || continues_reading(create, successor)
                 || precedes_differences(session, &new, successor.map_or(&[], |of| of.pending));
         }
         if let Some(successor) = successor {
@@ -179,6 +189,10 @@ impl DdlRun<'_> {
         session.transaction.created.extend(new.staging.map(|_| id));
         if new.options.is_held_until_commit {
             session.view.push(CatalogChange::Handover(Handover { job: id, predecessor }))?;
+        }
+        if continues_reading(create, successor) {
+            // The predecessor has stopped reading, and its rows are committed.
+            return commit::flush(session, cancel).await.map(|_| id);
         }
         self.wait_for_first_rows(create, id).await;
         Ok(id)
@@ -349,7 +363,13 @@ pub(crate) async fn with_inferred_columns(
     create: &ParsedStatement,
     cancel: &CancelToken,
 ) -> Result<StatementOutcome> {
-    let (schema, encoding) = cancel.race(session.infer_schema(spec)).await?;
+    let (mut schema, encoding) = cancel.race(session.infer_schema(spec)).await?;
+    if session.catalog().is_upgrading() {
+        // Nodes of the last release refuse these.
+        schema
+            .options
+            .retain(|name, _| !["inferred", "comment", "trailing_delimiter"].contains(name));
+    }
     let columns = schema.column_list();
     let encode_options =
         schema.options.iter().map(|(name, value)| (name.to_string(), value.clone())).collect();

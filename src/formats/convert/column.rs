@@ -30,6 +30,8 @@ pub struct DatumColumn {
     pub(super) name: String,
     pub(super) data_type: DataType,
     pub(super) values: ValueBuffer,
+    /// See [`super::inferred`].
+    pub(super) is_inferred: bool,
     /// NULL is refused.
     is_required: bool,
     /// The Arrow field's nullability. It stays true after SET NOT NULL.
@@ -47,6 +49,7 @@ impl DatumColumn {
             name: definition.name.clone(),
             data_type: definition.ty.data_type.clone(),
             values: ValueBuffer::new(definition),
+            is_inferred: false,
             is_required: definition.is_required(),
             nullable: definition.nullable,
             length: definition.ty.length,
@@ -101,6 +104,9 @@ impl DatumColumn {
 
     /// Appends a value.
     pub fn push(&mut self, datum: &Datum<'_>) -> Result<()> {
+        if self.is_inferred {
+            self.check_datum(datum)?;
+        }
         match (datum, &self.values) {
             (Datum::Null, _) => self.push_null(),
             (Datum::Text(text) | Datum::Document(text), _) => self.push_text(text),
@@ -202,6 +208,11 @@ impl DatumColumn {
     /// `None`: the text needs the input function.
     #[inline]
     fn push_common(&mut self, text: &[u8]) -> Option<Result<()>> {
+        if self.is_inferred
+            && let Err(error) = self.check_text(text)
+        {
+            return Some(Err(error));
+        }
         match &mut self.values {
             ValueBuffer::Int16(_) | ValueBuffer::Int32(_) | ValueBuffer::Int64(_) => {
                 return Some(self.push_integer(fast::integer(text)?));
@@ -220,7 +231,10 @@ impl DatumColumn {
     }
 
     fn push_parsed(&mut self, text: &str) -> Result<()> {
-        self.call_input_function(text).map_err(|error| self.with_locale_hint(error, text))
+        self.call_input_function(text).or_else(|error| match self.grouped_number(text, None) {
+            Some(plain) if plain != text => self.call_input_function(&plain),
+            _ => Err(self.with_locale_hint(error, text)),
+        })
     }
 
     fn call_input_function(&mut self, text: &str) -> Result<()> {
@@ -378,6 +392,8 @@ impl DatumColumn {
                 }
             }
             ValueBuffer::Binary(_) => Err(self.mismatch(&Datum::Number(text))),
+            // `1e5` is no code here.
+            _ if self.is_inferred && self.data_type.is_number() => self.push_parsed(text),
             _ => self.push_str(text),
         }
     }

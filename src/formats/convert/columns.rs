@@ -4,6 +4,7 @@
 //! decoder knows of one row is in its [`RowBuilder`], so nothing can leak into the next one.
 
 use super::fields::is_same_folded;
+use super::inferred::is_inferred;
 use super::missing::{ColumnUse, FieldSample};
 use super::{Datum, DatumColumn, FieldMapping, FieldUse, RecordError};
 use crate::debezium::ToastPlaceholder;
@@ -98,13 +99,19 @@ impl RowBatchBuilder {
 
     /// The columns of a connector, with its key. Those in `metadata` are not filled from records.
     pub fn of_source(spec: &ConnectorSpec, defaults: &ColumnDefaults, metadata: &[usize]) -> Self {
-        let mut columns = RowBatchBuilder::new(&spec.columns, defaults);
+        let mut columns = RowBatchBuilder::new(&spec.columns, defaults).inferred(is_inferred(spec));
         spec.key.iter().for_each(|at| columns.slots[*at].is_key = true);
         spec.keepable_columns()
             .enumerate()
             .for_each(|(bit, (at, _))| columns.slots[at].kept_bit = 1 << bit);
         metadata.iter().for_each(|at| columns.names[*at] = None);
         columns
+    }
+
+    /// Makes the columns [inferred](super::inferred) ones, or declared ones.
+    pub fn inferred(mut self, is_inferred: bool) -> Self {
+        self.slots.iter_mut().for_each(|slot| slot.column.is_inferred = is_inferred);
+        self
     }
 
     /// Complete rows.

@@ -333,6 +333,7 @@ pub struct BatchConverter {
     rest: RowBatchBuilder,
     definitions: Vec<ColumnDef>,
     defaults: super::ColumnDefaults,
+    is_inferred: bool,
 }
 
 impl BatchConverter {
@@ -345,7 +346,13 @@ impl BatchConverter {
             rest,
             definitions: definitions.to_vec(),
             defaults: defaults.clone(),
+            is_inferred: false,
         }
+    }
+
+    /// See [`RowBatchBuilder::inferred`].
+    pub fn inferred(self, is_inferred: bool) -> Self {
+        BatchConverter { is_inferred, rest: self.rest.inferred(is_inferred), ..self }
     }
 
     /// Returns the converted rows, and the positions and errors of rejected rows. `schema` is the
@@ -377,7 +384,8 @@ impl BatchConverter {
             self.rest = RowBatchBuilder::new(
                 &others.iter().map(|at| self.definitions[*at].clone()).collect::<Vec<_>>(),
                 &self.defaults,
-            );
+            )
+            .inferred(self.is_inferred);
             self.direct = direct;
         }
         let mut readers = Vec::new();

@@ -7,11 +7,13 @@ use eddyline_types::date_style::DateOrder;
 use eddyline_types::numeric::NumberType;
 use eddyline_types::{Error, Result, SqlState};
 
-/// The options `date_order`, `decimal_separator` and `thousands_separator`.
+/// The options `date_order`, `century_start`, `decimal_separator` and `thousands_separator`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TextLocale {
     /// `None`: month first, unless another order is detected.
     pub date_order: Option<DateOrder>,
+    /// The first year that two digits can stand for. `None`: 1970.
+    pub century_start: Option<u16>,
     /// `None`: a point.
     pub decimal: Option<char>,
     /// A space or an apostrophe also stands for its typographic forms.
@@ -31,11 +33,26 @@ impl TextLocale {
     ];
 
     const fn of(decimal: Option<char>, thousands: Option<char>) -> Self {
-        TextLocale { date_order: None, decimal, thousands }
+        TextLocale { date_order: None, century_start: None, decimal, thousands }
     }
 
     pub(crate) fn has_separators(&self) -> bool {
         self.decimal.is_some() || self.thousands.is_some()
+    }
+
+    /// A date whose year has two digits, with four.
+    fn with_century(&self, text: &[u8]) -> Option<String> {
+        let (start, text) = (self.century_start?, str::from_utf8(text).ok()?.trim());
+        let is_year_first = self.date_order == Some(DateOrder::Ymd);
+        let is_short = || text.as_bytes().get(2).is_some_and(|byte| b"/.-".contains(byte));
+        let at = if is_year_first { is_short().then_some(0)? } else { short_year(text)? };
+        let year: u16 = text.get(at..at + 2)?.parse().ok()?;
+        Some(format!(
+            "{}{}{}",
+            &text[..at],
+            start + (year + 100 - start % 100) % 100,
+            &text[at + 2..]
+        ))
     }
 
     /// A number as SQL writes it. Groups must have their full size, so `1,5` is never fifteen.
@@ -92,6 +109,8 @@ impl DatumColumn {
             || !self.data_type.is_number()
             || !text.iter().any(u8::is_ascii_digit)
         {
+            let full = locale.with_century(text).filter(|_| has_dates(&self.data_type));
+            let text = full.as_ref().map_or(text, String::as_bytes);
             return locale.date_order.unwrap_or_default().scope(|| self.push_text(text));
         }
         let text = utf8(text)?;
@@ -99,7 +118,10 @@ impl DatumColumn {
             Error::user(SqlState::INVALID_TEXT, format!("invalid number: \"{text}\""))
                 .with_hint("Check the options decimal_separator and thousands_separator.")
         };
-        self.push_str(&locale.plain_number(text.trim()).ok_or_else(invalid)?)
+        let grouped =
+            || self.grouped_number(text, locale.decimal).filter(|_| locale.thousands.is_none());
+        let plain = locale.plain_number(text.trim()).or_else(grouped).ok_or_else(invalid)?;
+        self.push_str(&plain)
     }
 
     /// Names the option under which a rejected text may be valid.
@@ -147,6 +169,13 @@ pub(crate) fn day_and_month(text: &[u8]) -> Option<(u8, u8)> {
     let is_year = year.len() == 4 || year.len() == 2 && (*separator != b'.' || length == 8);
     Some((number(first)?, number(second)?))
         .filter(|(first, second)| is_year && *first.min(second) <= 12 && parts.next().is_none())
+}
+
+/// Where the year of a date such as `6/17/47` begins, if it has two digits.
+pub(crate) fn short_year(text: &str) -> Option<usize> {
+    day_and_month(text.as_bytes())?;
+    let at = text.match_indices(['/', '.', '-']).nth(1)?.0 + 1;
+    (text[at..].bytes().take_while(u8::is_ascii_digit).count() == 2).then_some(at)
 }
 
 /// What some dates say about their order: an example of each kind.

@@ -15,6 +15,7 @@ mod document;
 mod fast;
 mod fields;
 pub mod from_arrow;
+pub mod inferred;
 pub mod locale;
 mod missing;
 mod nested;

@@ -55,6 +55,7 @@ impl CsvOptions {
                     (format.delimiter, has_delimiter) = (*delimiter, true)
                 }
                 _ if (lines as usize) < self.skip_lines => {}
+                [first, ..] if Some(*first) == format.comment => {}
                 [] if !self.without_header => {}
                 _ => break,
             }

@@ -38,6 +38,10 @@ pub struct CsvFormat {
     pub skips_empty_rows: bool,
     /// Spaces before a field are no part of it.
     pub skips_initial_space: bool,
+    /// A line that begins with this is no record.
+    pub comment: Option<u8>,
+    /// A record may have an empty field after its last.
+    pub has_trailing_delimiter: bool,
 }
 
 impl Default for CsvFormat {
@@ -50,6 +54,8 @@ impl Default for CsvFormat {
             locale: TextLocale::default(),
             skips_empty_rows: false,
             skips_initial_space: false,
+            comment: None,
+            has_trailing_delimiter: false,
         }
     }
 }
@@ -112,11 +118,25 @@ impl CsvDecoder {
         self.format.newline
     }
 
+    fn is_comment(&self, text: &[u8]) -> bool {
+        self.format.comment.is_some() && text.first() == self.format.comment.as_ref()
+    }
+
     /// Finds the record at the start of `text`. `last`: nothing follows, so the text's end is the
     /// record's end.
     pub fn split(&mut self, text: &[u8], last: bool) -> CsvSplit {
-        let CsvFormat { delimiter, quote, newline, skips_initial_space, .. } = self.format;
         self.fields.clear();
+        if !self.is_comment(text) {
+            return self.split_fields(text, last);
+        }
+        self.fields.push(CsvField { start: 0, end: 0, quoted: false, escaped: false });
+        let end = memchr::memchr(self.format.newline, text).map(|end| end + 1);
+        end.or(last.then_some(text.len()))
+            .map_or(CsvSplit::Incomplete, |len| CsvSplit::Record { len, lines: 1 })
+    }
+
+    fn split_fields(&mut self, text: &[u8], last: bool) -> CsvSplit {
+        let CsvFormat { delimiter, quote, newline, skips_initial_space, .. } = self.format;
         let (mut i, mut lines) = (0, 0);
         loop {
             while skips_initial_space && text.get(i) == Some(&b' ') {
@@ -196,8 +216,12 @@ impl CsvDecoder {
 
     /// Whether the record holds no row: it has only white space, and rows have several fields.
     pub fn is_skipped(&self, text: &[u8], columns: usize) -> bool {
-        self.format.skips_empty_rows
-            && self.fields.iter().all(|field| text[field.start..field.end].trim_ascii().is_empty())
+        self.is_comment(text)
+            || self.format.skips_empty_rows
+                && self
+                    .fields
+                    .iter()
+                    .all(|field| text[field.start..field.end].trim_ascii().is_empty())
             || matches!(self.fields[..], [CsvField { start, end, quoted: false, .. }] if self.width.max(columns) > 1 && text[start..end].trim_ascii().is_empty())
     }
 
@@ -237,7 +261,9 @@ impl CsvDecoder {
 
     /// Fills a row from the last split record.
     pub fn fill(&mut self, text: &[u8], row: &mut RowBuilder<'_>) -> Result<(), RecordError> {
-        if self.fields.len() != self.width {
+        if self.fields.len() != self.width
+            && !(self.format.has_trailing_delimiter && self.has_spare_field())
+        {
             return Err(record_error(self.wrong_width(text)));
         }
         let locale = Some(self.format.locale).filter(|locale| *locale != TextLocale::default());
@@ -288,6 +314,11 @@ impl CsvDecoder {
         Err(record_error(Error::user(SqlState::BAD_COPY_FORMAT, why)))
     }
 
+    /// Whether the record has one field too many, which is empty.
+    fn has_spare_field(&self) -> bool {
+        matches!(self.fields.get(self.width..), Some([CsvField { start, end, quoted: false, .. }]) if start == end)
+    }
+
     #[cold]
     fn wrong_width(&mut self, text: &[u8]) -> Error {
         let (found, width) = (self.fields.len(), self.width);
@@ -308,6 +339,12 @@ impl CsvDecoder {
         let error = Error::user(SqlState::BAD_COPY_FORMAT, message);
         match other {
             Some(other) => error.with_hint(delimiter_hint(other)),
+            None if self.has_spare_field() => error.with_hint(
+                "If each row ends with a delimiter, set the option trailing_delimiter to 'true'.",
+            ),
+            None if text.starts_with(b"#") => {
+                error.with_hint("If it is a comment, set the option comment to '#'.")
+            }
             None => error,
         }
     }

@@ -88,6 +88,22 @@ fn is_padded(text: &[u8], delimiter: u8) -> bool {
     delimiter != b' ' && first.0 > 0 && first.0 == first.1 && 4 * rest.1 > 3 * rest.0
 }
 
+/// Whether the records of `width` fields end with an empty one, which the line above them lacks.
+fn has_trailing_delimiters(records: impl Iterator<Item = Vec<String>>, width: usize) -> bool {
+    let records = Vec::from_iter(records.take(SNIFFED_RECORDS));
+    let first = records.iter().position(|record| record.len() == width).unwrap_or(0);
+    let mut full = records.iter().filter(|record| record.len() == width);
+    width > 2
+        && first > 0
+        && records[first - 1].len() == width - 1
+        && full.all(|record| record[width - 1].is_empty())
+}
+
+fn title_or_header(line: &str) -> Error {
+    let message = format!("the line \"{}\" may be a title or the header", shown(line.as_bytes()));
+    Error::user(SqlState::BAD_COPY_FORMAT, message)
+}
+
 impl SchemaSampler {
     /// Adds a CSV file, or its start unless `is_whole`.
     pub fn add_csv(&mut self, text: &[u8], is_whole: bool, options: &CsvOptions) -> Result<()> {
@@ -96,17 +112,16 @@ impl SchemaSampler {
         else {
             return Ok(());
         };
+        let comment = options
+            .format
+            .comment
+            .or_else(|| self.detect_comments(&text[bytes..], is_whole, &decoder.format));
         let split = |delimiter| {
-            records(
-                CsvFormat {
-                    delimiter,
-                    skips_initial_space: options.format.skips_initial_space
-                        || is_padded(&text[bytes..], delimiter),
-                    ..decoder.format.clone()
-                },
-                &text[bytes..],
-                is_whole,
-            )
+            let skips_initial_space =
+                options.format.skips_initial_space || is_padded(&text[bytes..], delimiter);
+            let format =
+                CsvFormat { delimiter, skips_initial_space, comment, ..decoder.format.clone() };
+            records(format, &text[bytes..], is_whole)
         };
         let is_stated = options.has_delimiter || text.starts_with(b"sep=");
         let candidates = if is_stated { &[decoder.format.delimiter][..] } else { &DELIMITERS };
@@ -129,47 +144,93 @@ impl SchemaSampler {
         }
         self.has_semicolons |= delimiter == b';';
         self.has_other_delimiters |= delimiter != b';';
-        let mut records = split(delimiter).peekable();
-        let mut header = vec![String::new(); width];
         if options.without_header {
             self.options.extend(
                 (!is_stated && delimiter != b',')
                     .then(|| ("delimiter", delimiter.escape_ascii().to_string())),
             );
-        } else {
-            self.skip_titles(&mut records, width, options)?;
-            let Some(found) = records.next() else { return Ok(()) };
-            header = found
-                .iter()
-                .map(|name| {
-                    name.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}').to_owned()
-                })
-                .collect();
+            return self
+                .add_records(&vec![String::new(); width], split(delimiter), options)
+                .map(drop);
         }
-        self.add_records(&header, records, options)
+        let has_spare = options.format.has_trailing_delimiter
+            || has_trailing_delimiters(split(delimiter), width);
+        self.options.extend(has_spare.then(|| ("trailing_delimiter", "true".to_owned())));
+        let width = if has_spare && has_trailing_delimiters(split(delimiter), width) {
+            width - 1
+        } else {
+            width
+        };
+        let trimmed = split(delimiter).map(|mut record| {
+            let is_long = has_spare && record.len() == width + 1;
+            record.pop_if(|last| is_long && last.is_empty());
+            record
+        });
+        self.add_under_header(trimmed.peekable(), width, options)
     }
 
-    /// Skips the lines above the header of a file that has `width` columns.
+    /// The mark of comments, if the file has lines that begin with `#`, and none of them is a record.
+    fn detect_comments(&mut self, text: &[u8], is_whole: bool, format: &CsvFormat) -> Option<u8> {
+        let lines = text.split(|byte| *byte == format.newline);
+        let marked =
+            Vec::from_iter(lines.filter(|line| line.starts_with(b"#")).take(SNIFFED_RECORDS));
+        marked.first()?;
+        let plain = |delimiter| CsvFormat { delimiter, comment: Some(b'#'), ..format.clone() };
+        let widths = DELIMITERS
+            .map(|delimiter| (usual_width(records(plain(delimiter), text, is_whole)), delimiter));
+        let ((_, width), delimiter) =
+            widths.into_iter().filter(|((_, width), _)| *width > 1).max()?;
+        let is_short = |line: &&[u8]| line.split(|byte| *byte == delimiter).count() < width;
+        marked.iter().all(is_short).then(|| {
+            self.options.insert("comment", "#".to_owned());
+            b'#'
+        })
+    }
+
+    fn add_under_header(
+        &mut self,
+        mut records: Peekable<impl Iterator<Item = Vec<String>>>,
+        width: usize,
+        options: &CsvOptions,
+    ) -> Result<()> {
+        let doubtful = self.skip_titles(&mut records, width, options)?;
+        let Some(found) = records.next() else { return Ok(()) };
+        let trimmed = |name: &String| {
+            name.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}').to_owned()
+        };
+        let is_header =
+            self.add_records(&Vec::from_iter(found.iter().map(trimmed)), records, options)?;
+        match doubtful.filter(|_| !is_header && !options.is_header_stated) {
+            Some(title) => Err(title_or_header(&title)
+                .with_hint("If it is a title, set the option skip_lines. Otherwise give it a name for each column.")),
+            None => Ok(()),
+        }
+    }
+
+    /// Skips the lines above the header of a file that has `width` columns. Returns the last of them,
+    /// if that may be the header itself.
     fn skip_titles(
         &mut self,
         records: &mut Peekable<impl Iterator<Item = Vec<String>>>,
         width: usize,
         options: &CsvOptions,
-    ) -> Result<()> {
+    ) -> Result<Option<String>> {
         let has_titles = width > 2 || width == 2 && !options.is_header_stated;
         let is_title = |record: &Vec<String>| {
-            has_titles && (record[1..].iter().all(String::is_empty) || 2 * record.len() <= width)
+            has_titles && (record[1..].iter().all(String::is_empty) || record.len() < width)
         };
-        for title in std::iter::from_fn(|| records.next_if(is_title))
-            .take(TITLE_LINES - 1)
-            .filter(|title| !title[0].is_empty())
-        {
+        let mut doubtful = None;
+        for title in std::iter::from_fn(|| records.next_if(is_title)).take(TITLE_LINES - 1) {
+            let is_name =
+                !title[0].is_empty() && title[0].chars().all(|c| c.is_alphabetic() || c == '_');
+            let has_names =
+                title[1..].iter().any(|field| !field.is_empty()) && 2 * title.len() > width;
+            doubtful = (is_name && title.len() == width || has_names).then(|| title[0].clone());
+            if title[0].is_empty() {
+                continue;
+            }
             if width == 2 {
-                let message = format!(
-                    "the line \"{}\" may be a title or the header",
-                    shown(title[0].as_bytes())
-                );
-                return Err(Error::user(SqlState::BAD_COPY_FORMAT, message)
+                return Err(title_or_header(&title[0])
                     .with_hint("Set the option skip_lines, or header to 'true'."));
             }
             self.notes.insert(format!(
@@ -177,15 +238,16 @@ impl SchemaSampler {
                 shown(title[0].as_bytes())
             ));
         }
-        Ok(())
+        Ok(doubtful)
     }
 
+    /// Returns whether the types of the values show that the header is one.
     fn add_records(
         &mut self,
         header: &[String],
         records: impl Iterator<Item = Vec<String>>,
         options: &CsvOptions,
-    ) -> Result<()> {
+    ) -> Result<bool> {
         let fields = self.fields_of_header(&distinct_names(header), column_name)?;
         // Spreadsheets add columns without a name or a value.
         fields.iter().zip(header).for_each(|(at, name)| {
@@ -215,7 +277,7 @@ impl SchemaSampler {
             return Err(Error::user(SqlState::BAD_COPY_FORMAT, message)
                 .with_hint("Set the option header to 'false' or 'true', or set delimiter."));
         }
-        Ok(())
+        Ok(typed.contains(&false))
     }
 
     /// Adds a message that holds one record.

@@ -9,6 +9,7 @@ mod profile;
 pub use arrow_types::arrow_columns;
 
 use crate::convert::column_name;
+use crate::convert::inferred::INFERRED;
 use crate::convert::locale::{DateEvidence, TextLocale};
 use crate::json::JsonReader;
 use crate::json::split::{separators, value_end};
@@ -40,14 +41,12 @@ impl InferredSchema {
         .join(", ")
     }
 
-    /// The options as ENCODE lists them.
+    /// The options that say how the data is written, as ENCODE lists them.
     pub fn option_list(&self) -> String {
-        Vec::from_iter(
-            self.options
-                .iter()
-                .map(|(name, value)| format!("{name} = '{}'", value.replace('\'', "''"))),
-        )
-        .join(", ")
+        let options = self.options.iter().filter(|(name, _)| **name != INFERRED);
+        let listed =
+            options.map(|(name, value)| format!("{name} = '{}'", value.replace('\'', "''")));
+        Vec::from_iter(listed).join(", ")
     }
 
     /// Adds the options to a connector's.
@@ -238,7 +237,12 @@ impl SchemaSampler {
             let of = field.sql_type(style);
             match of {
                 "text" => self.notes.extend(field.why_text()),
-                "date" | "timestamp" | "timestamptz" => dates.include(&field.dates),
+                "date" | "timestamp" | "timestamptz" => {
+                    dates.include(&field.dates);
+                    self.notes.extend(
+                        field.century_note().filter(|_| self.stated.century_start.is_none()),
+                    );
+                }
                 _ => self.notes.extend(field.serial_date_note()),
             }
             columns.push((field.name.clone(), of.to_owned()));
@@ -260,6 +264,7 @@ impl SchemaSampler {
                 .into_iter()
                 .filter_map(|(name, separator)| Some((name, separator?.to_string()))),
         );
+        self.options.insert(INFERRED, "true".to_owned());
         self.options.retain(|name, _| !stated.contains_key(*name));
         Ok(InferredSchema { columns, options: self.options, notes: self.notes })
     }

@@ -1,6 +1,7 @@
 //! The kinds of values that one field has had, and the SQL type that holds them all.
 
-use crate::convert::locale::{DateEvidence, TextLocale, day_and_month};
+use crate::convert::inferred::{has_zone, is_code};
+use crate::convert::locale::{DateEvidence, TextLocale, day_and_month, short_year};
 use crate::convert::{Datum, shown};
 use arrow::datatypes::DataType;
 use eddyline_types::date_style::DateOrder;
@@ -36,26 +37,15 @@ pub(crate) struct FieldProfile {
     styled_example: String,
     /// JSON strings that hold a number.
     quoted_numbers: u64,
-}
-
-/// Zip codes and phone numbers would lose their zeros and their plus sign, and `12E4` is more often
-/// a code than a number.
-fn is_code(text: &str) -> bool {
-    let is_phone =
-        text.strip_prefix('+').is_some_and(|rest| rest.len() > 7 && !rest.contains(['.', ',']));
-    matches!(text.as_bytes(), [b'0', b'0'..=b'9', ..])
-        || is_phone
-        || text.parse::<std::net::Ipv4Addr>().is_ok()
-        || text.contains(['e', 'E']) && !text.contains(['.', ',', '+', '-'])
+    /// The first date with a year of two digits.
+    short_year: Option<String>,
 }
 
 fn temporal_type(text: &str) -> Option<&'static str> {
     let lower = text.to_ascii_lowercase();
     let is_iso = matches!(text.as_bytes(), [b'0'..=b'9', _, _, _, mark @ (b'-' | b'/' | b'.'), _, a, b, ..] if a == mark || b == mark);
-    let zone = lower.split_once(':').map(|(_, rest)| {
-        rest.trim_start_matches(|c: char| c.is_ascii_digit() || ":. ".contains(c))
-    });
-    let has_zone = zone.is_some_and(|zone| !["", "am", "pm"].contains(&zone));
+    let zone = has_zone(text);
+    let has_zone = zone == Some(true);
     if !is_iso
         && day_and_month(text.as_bytes()).is_none()
         && !MONTHS.iter().any(|month| lower.contains(month))
@@ -127,6 +117,8 @@ impl FieldProfile {
             "numeric"
         } else {
             self.dates.observe(text);
+            self.short_year =
+                self.short_year.take().or_else(|| short_year(text).map(|_| text.to_owned()));
             temporal_type(text).unwrap_or("text")
         };
         self.count(kind, text);
@@ -232,6 +224,16 @@ impl FieldProfile {
         Some(format!(
             "column \"{}\" is text, not {usual}, because of the value \"{odd}\"",
             self.name
+        ))
+    }
+
+    /// A remark on years whose century is a guess.
+    pub fn century_note(&self) -> Option<String> {
+        Some(format!(
+            "column \"{}\" has years of two digits, as in \"{}\", which are read as 1970 to 2069; the \
+             option century_start changes that",
+            self.name,
+            self.short_year.as_ref()?
         ))
     }
 

@@ -28,6 +28,9 @@ function formatOptions(...more) {
     field('Decimal separator', select('decimal_separator', [DETECT, ['.', 'point'], [',', 'comma']])),
     field('Delimiter', select('delimiter', [DETECT, [',', 'comma'], [';', 'semicolon'], ['\\t', 'tab'], ['|', 'pipe']])),
     field('Header', select('header', [DETECT, ['true', 'yes'], ['false', 'no']])),
+    field('Lines above the header', input('skip_lines', '0')), field('Comment mark', input('comment', '#')),
+    field('Rows end with a delimiter', select('trailing_delimiter', [DETECT, ['true', 'yes']])),
+    field('Two-digit years start at', input('century_start', '1970')), field('Sheet', input('sheet')),
     field('Text for NULL', input('null', 'NA')), field('Encoding', input('encoding', 'win1252')), ...more));
 }
 
@@ -76,7 +79,7 @@ function uploadForm() {
   /** @param {boolean} isDryRun @returns {Promise<import('./api.js').Result>} */
   const send = isDryRun => {
     const body = file.files?.[0];
-    if (!body) throw new Error('Choose a CSV, JSON, Parquet or Avro file.');
+    if (!body) throw new Error('Choose a CSV, Excel, JSON, Parquet or Avro file.');
     const parameters = new URLSearchParams([['mode', mode.value], ['dry_run', String(isDryRun)], ...filled(options)]);
     if (body.name.includes('.')) parameters.set('format', body.name);
     return get(`/v1/tables/public.${encodeURIComponent(required(name))}/file?${parameters}`, { method: 'POST', body });
@@ -88,13 +91,13 @@ function uploadForm() {
   });
   controls.addEventListener('change', ({ target }) => (target === file || target instanceof HTMLSelectElement) && show());
   const load = button('Load', () => run(async () => send(false).then(() => open(required(name)))), 'first');
-  controls.append(row(field('CSV, JSON, Parquet or Avro', file), field('Table', name), field('Action', mode), button('Preview', show), load), options);
+  controls.append(row(field('CSV, Excel, JSON, Parquet or Avro', file), field('Table', name), field('Action', mode), button('Preview', show), load), options);
   return element;
 }
 
 function sourceForm() {
   const name = input('name'), connector = select('connector', [['kafka', 'Kafka'], ['file', 'Files or a bucket']]), settings = row();
-  const encoding = select('encode', [DETECT, ['JSON'], ['CSV'], ['AVRO'], ['PARQUET'], ['PROTOBUF']]);
+  const encoding = select('encode', [DETECT, ['JSON'], ['CSV'], ['XLSX'], ['AVRO'], ['PARQUET'], ['PROTOBUF']]);
   const kind = select('kind', [['TABLE', 'table (keeps the rows)'], ['SOURCE', 'source (only feeds views)']]);
   const options = formatOptions(field('Schema registry', input('schema.registry', 'http://host:8081')));
   const { controls, run, element } = form('source', 'Add a source', options);

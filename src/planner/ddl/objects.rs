@@ -8,6 +8,8 @@ use super::{
 };
 use eddyline_protocol::catalog::{CatalogChange, ConnectionDef};
 use eddyline_protocol::fault::RelationFault;
+use eddyline_protocol::privileges::PrivilegeObject;
+use eddyline_protocol::rejections::RejectionChange;
 use eddyline_protocol::{ConnectorSpec, Relation, RelationKind};
 use eddyline_sql::bind::Binder;
 use eddyline_sql::bind::connections::check_secrets;
@@ -15,7 +17,9 @@ use eddyline_sql::bind::names::quoted;
 use eddyline_sql::bind::query::bind_text;
 use eddyline_sql::parse::ObjectTree;
 use eddyline_sql::redaction::definition;
-use eddyline_sql::statement::{AlterConnector, BoundStatement, DdlStatement, ReplaySpec};
+use eddyline_sql::statement::{
+    AlterConnector, BindContext, BoundStatement, DdlStatement, ReplaySpec,
+};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::ObjectName;
 use std::collections::BTreeMap;
@@ -80,6 +84,7 @@ pub(crate) fn bind_object(binder: &Binder<'_>, tree: &ObjectTree) -> Result<Boun
             let rest = |rest: &_| configure(binder, *kind, name, rest);
             alter::bind_options(binder, *kind, name, changes, rest)
         }
+        Tree::DismissErrors(name) => dismiss_errors(binder, name),
         Tree::Replay { is_late, from, into, condition } => {
             let bind = if *is_late { time::replay_late_rows } else { replay };
             bind(binder, from, into.as_ref().unwrap_or(from), condition.as_deref())
@@ -224,6 +229,16 @@ fn configure(
     Ok(DdlStatement { alter_connector: Some(changes), ..statement }.into())
 }
 
+/// DISMISS ERRORS. Those of a source are recorded by the jobs that read it.
+fn dismiss_errors(binder: &Binder<'_>, name: &ObjectName) -> Result<BoundStatement> {
+    let (relation, BindContext { catalog, user, .. }) = (binder.relation(name)?, binder.context);
+    let readers =
+        catalog.dependents(relation.id).map(|reader| reader.id).filter(|_| !relation.has_job());
+    let owned = readers.filter(|id| catalog.owns(user, &PrivilegeObject::Relation(*id)));
+    let jobs = owned.chain([relation.id]).collect();
+    change(CatalogChange::Rejections(RejectionChange::Dismiss(jobs)), "DISMISS ERRORS", false)
+}
+
 /// REPLAY ERRORS: decodes the failed messages of a source or table again and inserts them into a
 /// table.
 fn replay(
@@ -264,17 +279,18 @@ fn replay(
     let mut jobs = vec![from.id.to_string()];
     jobs.extend(binder.context.catalog.dependents(from.id).map(|r| r.id.to_string()));
     let text = format!(
-        "SELECT payload, source_position::text FROM (SELECT DISTINCT source_position, payload \
-         FROM eddy_catalog.errors WHERE kind = 'decode' AND payload IS NOT NULL AND job IN ({}) \
-         AND ({})) e",
+        "SELECT payload, source_position::text, array_agg(epoch) FROM eddy_catalog.errors \
+         WHERE kind = 'decode' AND payload IS NOT NULL AND job IN ({}) AND ({}) \
+         GROUP BY 1, 2 ORDER BY min(epoch), length(source_position::text), 2",
         jobs.join(", "),
         condition.unwrap_or("true")
     );
     let errors = Box::new(bind_text(binder, &text)?);
+    let (is_own, is_filtered) = (into.id == from.id, condition.is_some());
     let into = format!("{}.{}", quoted(&into.schema_name), quoted(&into.name));
     Ok(BoundStatement::Replay {
         errors,
-        spec: Box::new(ReplaySpec { from: from.clone(), connector: spec }),
+        spec: Box::new(ReplaySpec { from: from.clone(), connector: spec, is_own, is_filtered }),
         into,
     })
 }

@@ -15,7 +15,8 @@ use eddyline_sql::bind::query::plans::fixed_length;
 use eddyline_sql::bind::time_zone::label;
 use eddyline_sql::bind::{Binder, immutability, parse_stored_expr};
 use eddyline_sql::encode::encode_expr;
-use eddyline_sql::parse::{CreateTree, LocatedName, parse};
+use eddyline_sql::parse::upload_options::{UPLOAD_OPTIONS, UPLOAD_PREFIX};
+use eddyline_sql::parse::{CreateTree, LocatedName, StatementTree, parse};
 use eddyline_sql::statement::BoundStatement;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, ObjectName};
@@ -51,7 +52,11 @@ pub(super) fn bind_time(
     } else {
         &[RETENTION]
     };
-    if let Some(name) = tree.time_options.keys().find(|name| !known.contains(&name.as_str())) {
+    if let Some(name) = tree
+        .time_options
+        .keys()
+        .find(|name| !known.contains(&name.as_str()) && !is_upload_option(relation, name))
+    {
         return Err(unknown_option(name));
     }
     if let Some((column, expr)) = &tree.watermark {
@@ -81,19 +86,63 @@ pub(super) fn bind_time(
             format!("column name \"{INGESTED_AT}\" is reserved in a table with retention_seconds"),
         ));
     }
-    let parsed = seconds.parse::<u32>().ok().filter(|seconds| *seconds > 0);
-    relation.time.retention_seconds = Some(
-        parsed
-            .ok_or_else(|| {
-                invalid(format!("retention_seconds must be a positive integer, not \"{seconds}\""))
-            })?
-            .into(),
-    );
+    relation.time.retention_seconds = Some(retention_seconds(seconds)?);
     relation.columns.push(ColumnDef {
         hidden: true,
         generated: Some("proctime()".into()),
         ..ColumnDef::new(INGESTED_AT, pg_types::timestamptz())
     });
+    Ok(())
+}
+
+fn retention_seconds(text: &str) -> Result<u64> {
+    let parsed = text.parse::<u32>().ok().filter(|seconds| *seconds > 0).map(u64::from);
+    parsed.ok_or_else(|| {
+        invalid(format!("retention_seconds must be a positive integer, not \"{text}\""))
+    })
+}
+
+fn alter_retention(binder: &Binder<'_>, table: &mut Relation, seconds: Option<&str>) -> Result<()> {
+    let Some(seconds) = seconds.filter(|_| table.time.retention_seconds.is_some()) else {
+        return Err(Error::unsupported(format!(
+            "option \"{RETENTION}\" cannot be added or removed"
+        ))
+        .with_hint("Create another table, and INSERT INTO ... SELECT."));
+    };
+    if let Some((index, _)) = binder.context.catalog.all_indexes(table.id).next() {
+        let message = format!("the rows of index \"{}\" would expire at another time", index.name);
+        return Err(Error::user(SqlState::DEPENDENT_OBJECTS, message)
+            .with_hint("Drop it, and create it again afterwards."));
+    }
+    table.time.retention_seconds = Some(retention_seconds(seconds)?);
+    Ok(())
+}
+
+/// ALTER WATERMARK. The watermark stays where it is until the new expression passes it.
+pub(super) fn alter_watermark(
+    binder: &Binder<'_>,
+    relation: &mut Relation,
+    name: &LocatedName,
+    written: &ast::Expr,
+) -> Result<()> {
+    let Some(old) = relation
+        .time
+        .watermark
+        .clone()
+        .filter(|old| relation.columns[old.column].name == name.name)
+    else {
+        return Err(Error::unsupported(format!(
+            "column \"{}\" has no watermark, and cannot get one",
+            name.name
+        ))
+        .with_position(name.position));
+    };
+    let statements = parse(&relation.definition)?;
+    let Some(StatementTree::Create(tree)) = statements.first().map(|first| &first.tree) else {
+        return Err(Error::internal("a definition has no CREATE"));
+    };
+    let expr = watermark(binder, tree, relation, name, written)?.expr;
+    relation.time.watermark = Some(WatermarkDef { expr, ..old });
     Ok(())
 }
 
@@ -142,7 +191,10 @@ fn watermark(
         max_ahead_micros: (!ty.is_integer()).then_some(DEFAULT_AHEAD_MICROS),
         is_processing_time: is_processing_time(&relation.columns[column]),
     };
-    let options = tree.time_options.iter().filter(|(name, _)| *name != RETENTION);
+    let options = tree
+        .time_options
+        .iter()
+        .filter(|(name, _)| *name != RETENTION && !name.starts_with(UPLOAD_PREFIX));
     set_options(
         binder,
         &mut def,
@@ -152,9 +204,14 @@ fn watermark(
     Ok(def)
 }
 
-/// Whether an option is about time, and not for the connector.
-pub(super) fn is_time_option(name: &str) -> bool {
-    name.starts_with("watermark.") || name == RETENTION
+/// Whether an option is the relation's own, and not for its connector.
+pub(super) fn is_own_option(name: &str) -> bool {
+    name.starts_with("watermark.") || name.starts_with(UPLOAD_PREFIX) || name == RETENTION
+}
+
+fn is_upload_option(relation: &Relation, name: &str) -> bool {
+    relation.kind() == RelationKind::Table
+        && name.strip_prefix(UPLOAD_PREFIX).is_some_and(|name| UPLOAD_OPTIONS.contains(&name))
 }
 
 /// Applies `ALTER ... SET` of options about time.
@@ -163,9 +220,13 @@ pub(super) fn alter_options(
     relation: &mut Relation,
     changes: &BTreeMap<String, Option<String>>,
 ) -> Result<()> {
-    if changes.contains_key(RETENTION) {
-        return Err(Error::unsupported(format!("option \"{RETENTION}\" cannot be changed"))
-            .with_hint("Create another table, and INSERT INTO ... SELECT."));
+    let mut changes = changes.clone();
+    changes.retain(|name, _| !is_upload_option(relation, name));
+    if let Some(seconds) = changes.remove(RETENTION) {
+        alter_retention(binder, relation, seconds.as_deref())?;
+    }
+    if changes.is_empty() {
+        return Ok(());
     }
     let Some(def) = &mut relation.time.watermark else {
         return Err(Error::user(

@@ -84,7 +84,7 @@ pub(crate) fn source_plan(
         .columns
         .iter()
         .take_while(|c| !c.is_row_id())
-        .filter(|c| c.generated.is_none())
+        .filter(|c| c.generated.is_none() && !c.is_placeholder())
         .count()
         .min(schema.len());
     if need_key {
@@ -98,19 +98,19 @@ pub(crate) fn source_plan(
         append_only: !spec.retracts(),
         dist: RowDistribution::Any,
     };
-    if relation.columns.iter().all(|c| c.generated.is_none() && !c.is_reserved()) {
+    if relation.columns.iter().all(|c| c.generated.is_none() && !c.is_placeholder()) {
         return Ok(source);
     }
     let base =
         DFSchema::try_from(source.arrow_schema().as_ref().clone()).map_err(from_datafusion)?;
     let (mut exprs, mut plain, mut fields) = (Vec::new(), Vec::new(), Vec::new());
     for column in relation.columns.iter().filter(|c| {
-        !c.hidden || c.generated.is_some() || c.is_reserved() || (need_key && c.is_row_id())
+        !c.hidden || c.generated.is_some() || c.is_placeholder() || (need_key && c.is_row_id())
     }) {
         let field = Field::new(&column.name, column.ty.data_type.clone(), column.nullable);
         match &column.generated {
             // As in the rows that were stored before it.
-            None if column.is_reserved() => {
+            None if column.is_placeholder() => {
                 let value = initial_default::column(
                     initial_default::stored_schema(std::slice::from_ref(column)).field(0),
                     1,

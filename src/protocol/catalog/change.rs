@@ -235,4 +235,8 @@ pub enum CatalogChange {
     ),
     /// Occurs in a batch.
     Handover(#[serde(serialize_with = "crate::codec::needs::<27, _, _>")] crate::hold::Handover),
+    Rejections(
+        #[serde(serialize_with = "crate::codec::needs::<27, _, _>")]
+        crate::rejections::RejectionChange,
+    ),
 }

@@ -92,6 +92,11 @@ impl ColumnDef {
         then.map_or(Some(&self.name), |(_, name)| name.as_deref())
     }
 
+    /// Whether it is stored for a column that was dropped, or for one that is about to be added.
+    pub fn is_placeholder(&self) -> bool {
+        self.is_reserved() || self.hidden && self.name.starts_with("........dropped.")
+    }
+
     /// DROP COLUMN: the column stays in storage, hidden, and is NULL in new rows.
     pub fn drop_as(&mut self, number: usize) {
         *self = ColumnDef {

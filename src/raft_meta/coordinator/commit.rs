@@ -182,7 +182,7 @@ impl BarrierCoordinator {
                 generations: Vec::new(),
                 changes: Vec::new(),
             };
-            let mut locks = Vec::new();
+            let (mut locks, mut rejected) = (Vec::new(), Vec::new());
             // All tables of its jobs move to this epoch, those without changes too.
             for job in checkpoint.jobs.iter() {
                 let Some(state) = self.jobs.get_mut(job) else { continue };
@@ -191,6 +191,7 @@ impl BarrierCoordinator {
                 let is_included = |(epoch, _): &mut (Epoch, u64)| *epoch <= checkpoint.epoch;
                 locks
                     .extend(state.required_locks.extract_if(.., is_included).map(|(_, lock)| lock));
+                rejected.extend(state.take_rejected(checkpoint.epoch));
                 // Replicas of the last release know only the tables of the plan.
                 let is_known = |table: &&TableId| {
                     !self.catalog.is_upgrading() || state.job.graph.table(**table).is_some()
@@ -210,6 +211,7 @@ impl BarrierCoordinator {
                 .changes
                 .extend((!locks.is_empty()).then(|| AdvisoryChange::Require(locks).into()));
             let may_be_refused = !commit.changes.is_empty();
+            commit.changes.splice(..0, rejected);
             let advance =
                 |job: &JobId| self.lagging.advance(*job, &checkpoint.jobs, checkpoint.epoch);
             commit.changes.extend(checkpoint.jobs.iter().filter_map(advance));

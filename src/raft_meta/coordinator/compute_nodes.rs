@@ -377,6 +377,9 @@ impl BarrierCoordinator {
             ExecutorEvent::Conditions { attempt, job, epoch, advisory_locks } => {
                 self.require_locks(attempt, job, epoch, advisory_locks)
             }
+            ExecutorEvent::Rejected { attempt, job, epoch, count } => {
+                self.note_rejected(attempt, job, epoch, count)
+            }
             ExecutorEvent::StartFailed { attempt, job } => self.start_failed(attempt, job),
             ExecutorEvent::Slow { attempt, job } => self.job_slow(attempt, job),
             ExecutorEvent::RowIds { below } => self.reserve_row_ids(below),

@@ -337,6 +337,8 @@ pub(super) struct JobState {
     pub proposed: Option<(u64, Epoch)>,
     /// The advisory locks that the checkpoints with these epochs require.
     pub required_locks: Vec<(Epoch, u64)>,
+    /// The numbers of records that uncommitted epochs have rejected.
+    pub rejected: Vec<(Epoch, u64)>,
 }
 
 /// The commit status of a job's epoch.
@@ -376,6 +378,7 @@ impl JobState {
             ends: Vec::new(),
             proposed: None,
             required_locks: Vec::new(),
+            rejected: Vec::new(),
         }
     }
 

@@ -88,7 +88,7 @@ impl BarrierCoordinator {
                 state.frontier.collected = state.frontier.committed;
                 state.end_generation(self.lead);
                 state.backfilled = None;
-                state.required_locks.clear();
+                (state.required_locks, state.rejected) = Default::default();
                 state.rolled_back_by = Some(reason.clone());
             }
         }

@@ -18,6 +18,7 @@ impl BarrierCoordinator {
                 && !is_committed(*job)
         };
         let mut held = catalog.held_jobs();
+        held.extend(catalog.stopped_readers());
         held.extend(catalog.staged.keys().map(|id| JobId::from(*id)).filter(waits));
         held.into_iter().filter(|job| jobs.binary_search(job).is_ok()).collect()
     }

@@ -3,8 +3,7 @@
 use super::query;
 use crate::budget::MemoryCharge;
 use crate::connectors::AuthorizedConnector;
-use crate::defaults::column_defaults;
-use crate::outcome::{CommandTag, Notice, StatementOutcome};
+use crate::outcome::{CommandTag, StatementOutcome};
 use crate::plan_validity::PlanDependencies;
 use crate::prepared::BindEnvironment;
 use crate::session::Session;
@@ -13,10 +12,9 @@ use crate::write::bulk::{self, BulkWrite, WriteChecks};
 use crate::write::pin::pin;
 use crate::write::retry::{RetryReason, Retryable, StatementStart, with_retries};
 use crate::write::{commit, statement};
-use arrow::array::{ArrayRef, AsArray, RecordBatch, RecordBatchOptions, new_null_array};
+use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, new_null_array};
 use arrow::datatypes::DataType;
 use arrow::datatypes::{Field, Schema};
-use eddyline_connect::UndecodedRecord;
 use eddyline_env::clock::StatementTime;
 use eddyline_env::spawn;
 use eddyline_expr::assignment;
@@ -25,7 +23,7 @@ use eddyline_ledger::MemoryKind;
 use eddyline_protocol::{Catalog, Relation};
 use eddyline_serving::CancelToken;
 use eddyline_serving::write::spilled::working_bytes;
-use eddyline_sql::statement::{BoundStatement, CopyIn, CopyOptions, ReplaySpec, SelectQuery};
+use eddyline_sql::statement::{BoundStatement, CopyIn, CopyOptions, SelectQuery};
 use eddyline_types::{Epoch, Error, Result, SqlState};
 use futures::stream::{BoxStream, Fuse};
 use futures::{StreamExt, TryStreamExt};
@@ -339,63 +337,6 @@ pub(crate) async fn new_rows(
         eddyline_serving::write::rows::with_late_columns(columns, &copy.late, sent.num_rows())
     })?;
     eddyline_serving::write::rows::fitted(&relation, full).map(|rows| (relation, rows))
-}
-
-/// REPLAY ERRORS: decodes rejected payloads again and atomically inserts those that succeed.
-pub(crate) async fn replay(
-    session: &mut Session,
-    errors: &SelectQuery,
-    spec: &ReplaySpec,
-    into: &str,
-    cancel: &CancelToken,
-) -> Result<StatementOutcome> {
-    session.check_writable("REPLAY ERRORS")?;
-    let AuthorizedConnector { spec, redactor, .. } = session
-        .frontend
-        .authorizer(&session.view.stored())
-        .connector(&spec.from, &spec.connector)?;
-    let mut found = query::select(session, errors, &[], cancel).await?;
-    let mut messages = Vec::new();
-    while let Some(batch) = found.rows.next().await {
-        let batch = batch?;
-        let rows =
-            batch.column(0).as_binary::<i32>().iter().zip(batch.column(1).as_string::<i32>());
-        messages.extend(rows.filter_map(|(payload, position)| {
-            Some(UndecodedRecord {
-                payload: payload?.to_vec(),
-                position: position.map(str::to_owned),
-            })
-        }));
-    }
-    let catalog = session.catalog();
-    let schema = catalog
-        .named(into, &[])
-        .map_or(eddyline_protocol::catalog::DEFAULT_SCHEMA, |table| &table.schema_name);
-    let defaults = column_defaults(&catalog, schema, &spec.columns);
-    let decoded = cancel
-        .race(eddyline_connect::replay_records(
-            &spec,
-            &defaults,
-            &messages,
-            &session.frontend.limits().access,
-        ))
-        .await;
-    let (rows, refused) = redactor.result(decoded)?;
-    let mut notices = Vec::new();
-    if let Some(first) = refused.first() {
-        notices.push(Notice::notice(format!(
-            "{} of {} messages still cannot be decoded; first error: {first}",
-            refused.len(),
-            messages.len()
-        )));
-    }
-    let count = rows.num_rows() as u64;
-    if count > 0 {
-        let columns: Vec<String> =
-            rows.schema().fields().iter().map(|f| f.name().clone()).collect();
-        insert(session, into, &columns, rows, cancel).await?;
-    }
-    Ok(StatementOutcome::done(CommandTag::Affected("REPLAY", count)).with_notices(notices))
 }
 
 /// Rows for a table by the names of their columns.

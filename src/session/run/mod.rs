@@ -13,6 +13,7 @@ pub mod idempotency;
 pub mod lookup;
 pub mod named_statements;
 pub mod query;
+mod replay;
 pub mod settings;
 pub mod subscribe;
 mod vectors;
@@ -228,7 +229,9 @@ async fn run_bound(
         | S::CreateToken(_)
         | S::SetSecret { .. }
         | S::Admin(_) => session.frontend.ddl().run(session, bound, parameters, cancel).await,
-        S::Replay { errors, spec, into } => copy::replay(session, errors, spec, into, cancel).await,
+        S::Replay { errors, spec, into } => {
+            replay::replay(session, errors, spec, into, cancel).await
+        }
 
         S::CopyIn(copy) => copy::start_in(session, copy),
         S::InsertRows { into, rows, parameters: types } => {

@@ -12,6 +12,7 @@ use crate::statement::{
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::database::DEFAULT_DATABASE;
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
+use eddyline_protocol::rejections::RejectionChange;
 use eddyline_protocol::role::RoleOptions;
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 
@@ -246,7 +247,11 @@ fn check_change(binder: &Binder<'_>, change: &CatalogChange) -> Result<()> {
             superuser_required("create databases")
         }
         CatalogChange::Group(_) => superuser_required("change resource groups"),
+        CatalogChange::Rejections(RejectionChange::Dismiss(jobs)) => {
+            jobs.iter().try_for_each(|job| binder.check_owner(&PrivilegeObject::Relation(*job)))
+        }
         CatalogChange::Batch(_)
+        | CatalogChange::Rejections(_)
         | CatalogChange::Publish(_)
         | CatalogChange::Rewire { .. }
         | CatalogChange::PauseSources { .. }

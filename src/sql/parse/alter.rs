@@ -78,6 +78,8 @@ pub enum AlterAction {
     EnableTriggers(Option<bool>),
     /// SET DISTRIBUTED BY.
     Distribute(Vec<LocatedName>),
+    /// `ALTER WATERMARK FOR column AS expr`.
+    Watermark(LocatedName, Box<ast::Expr>),
     /// ALTER CONSTRAINT.
     Defer {
         name: String,
@@ -133,13 +135,23 @@ fn triggers(c: &mut TokenCursor<'_>) -> Option<AlterAction> {
         .map(|(.., state)| AlterAction::EnableTriggers(state))
 }
 
-fn action(c: &mut TokenCursor<'_>, kind: RelationKind) -> Result<AlterAction> {
-    if let Some(action) = triggers(c) {
-        return Ok(action);
-    }
+/// An action on the table as a whole.
+fn table_action(c: &mut TokenCursor<'_>) -> Result<Option<AlterAction>> {
     if c.eat_words(&["set", "distributed"]) {
         c.expect_words(&["by"])?;
-        return super::create::name_list(c).map(AlterAction::Distribute);
+        return super::create::name_list(c).map(AlterAction::Distribute).map(Some);
+    }
+    if c.eat_words(&["alter", "watermark", "for"]) {
+        let column = named(c)?;
+        c.expect_words(&["as"])?;
+        return Ok(Some(AlterAction::Watermark(column, Box::new(expression(c)?))));
+    }
+    Ok(triggers(c))
+}
+
+fn action(c: &mut TokenCursor<'_>, kind: RelationKind) -> Result<AlterAction> {
+    if let Some(action) = table_action(c)? {
+        return Ok(action);
     }
     if c.eat_words(&["add"]) {
         if !c.eat_words(&["column"]) && constraints::is_at_constraint(c) {

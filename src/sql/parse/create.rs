@@ -3,6 +3,7 @@
 use super::constraints::{self, ConstraintKind, ConstraintTree};
 use super::options::{option_list, options};
 use super::sequences::{self, SequenceColumn, SequenceOptions};
+use super::upload_options::UPLOAD_PREFIX;
 use super::{FeedTree, StatementTree, TokenCursor, check_depth};
 use crate::statement::CopyOptions;
 use eddyline_protocol::RelationKind;
@@ -428,7 +429,9 @@ fn parse_connector_clause(c: &mut TokenCursor<'_>, tree: &mut CreateTree) -> Res
         tree.options.extend(options(c)?);
         let is_about_time = |name: &str| {
             kind != RelationKind::Sink
-                && (name.starts_with("watermark.") || name == "retention_seconds")
+                && (name.starts_with("watermark.")
+                    || name.starts_with(UPLOAD_PREFIX)
+                    || name == "retention_seconds")
         };
         tree.time_options.extend(tree.options.extract_if(.., |name, _| is_about_time(name)));
         tree.zone =

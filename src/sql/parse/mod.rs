@@ -44,6 +44,7 @@ pub(crate) mod token_rewrites;
 mod transaction;
 pub(crate) mod traversal;
 mod unsupported;
+pub mod upload_options;
 mod using;
 mod walk;
 mod weight;

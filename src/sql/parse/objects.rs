@@ -133,6 +133,8 @@ pub enum ObjectTree {
         constraint: String,
         text: Option<String>,
     },
+    /// `DISMISS ERRORS OF relation`.
+    DismissErrors(ObjectName),
     /// `REPLAY ERRORS OF relation [INTO table] [WHERE condition]`, or the same with `LATE ROWS`.
     Replay {
         is_late: bool,
@@ -363,6 +365,9 @@ fn parse_connection(c: &mut TokenCursor<'_>) -> Result<Option<ObjectTree>> {
 }
 
 fn parse_replay(c: &mut TokenCursor<'_>) -> Result<Option<ObjectTree>> {
+    if c.eat_words(&["dismiss", "errors", "of"]) {
+        return Ok(Some(ObjectTree::DismissErrors(c.object_name()?)));
+    }
     let is_late = c.eat_words(&["replay", "late", "rows", "of"]);
     if !is_late && !c.eat_words(&["replay", "errors", "of"]) {
         return Ok(None);

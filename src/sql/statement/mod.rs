@@ -639,4 +639,8 @@ pub struct ReplaySpec {
     pub from: Arc<Relation>,
     /// Its connector, with the columns of the table that takes them.
     pub connector: ConnectorSpec,
+    /// It is that table.
+    pub is_own: bool,
+    /// The statement has a WHERE clause.
+    pub is_filtered: bool,
 }

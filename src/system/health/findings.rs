@@ -288,7 +288,8 @@ impl OwnFindings {
             .values()
             .filter_map(|job| Some((job, catalog.relations.get(&job.id.into())?)))
         {
-            let displaced = catalog.displaced_column(relation);
+            let displaced =
+                catalog.hold_of(relation.id).and_then(|_| catalog.displaced_column(relation));
             let (reason, since, error) =
                 match (&job.status, catalog.fault_of(relation.id), meta_lost_at) {
                     (JobStatus::Quarantined { reason }, ..) => {

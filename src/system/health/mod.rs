@@ -32,6 +32,10 @@ pub struct ObjectHealth {
     pub target_ms: u64,
     /// The most severe finding here or upstream, also while it is healthy.
     pub worst: Option<HealthFinding>,
+    /// The jobs here and upstream that have rejected input, with the numbers of records.
+    rejected: BTreeMap<ObjectId, u64>,
+    /// The first of those as a finding.
+    incomplete: Option<HealthFinding>,
     /// The lag of rows that join its queue now, and the age of the oldest one there.
     input_lag_ms: u64,
     queue_ms: u64,
@@ -40,11 +44,19 @@ pub struct ObjectHealth {
 impl ObjectHealth {
     /// Why it is not healthy.
     pub fn problem(&self) -> Option<&HealthFinding> {
-        self.worst.as_ref().filter(|worst| {
-            worst.reason.status > HealthStatus::Lagging
-                || self.lag_ms > self.target_ms
-                || [reason::COMPACTION, reason::FELL_BEHIND].contains(&worst.reason)
-        })
+        self.worst
+            .as_ref()
+            .filter(|worst| {
+                worst.reason.status > HealthStatus::Lagging
+                    || self.lag_ms > self.target_ms
+                    || [reason::COMPACTION, reason::FELL_BEHIND].contains(&worst.reason)
+            })
+            .or(self.incomplete.as_ref())
+    }
+
+    /// The records that it or its inputs have rejected, and that nobody has replayed or dismissed.
+    pub fn rejected_rows(&self) -> u64 {
+        self.rejected.values().sum()
     }
 
     pub fn status(&self) -> HealthStatus {
@@ -106,7 +118,8 @@ pub fn evaluate(
     let lag_on_arrival = |id, age: u64, current| {
         system.monitor()?.input_lag_at(id, now.saturating_sub(age), (now, current))
     };
-    let mut report = propagate(&inputs(catalog), &own.by_relation, lag_on_arrival);
+    let inputs = inputs(catalog);
+    let mut report = propagate(&inputs, &own.by_relation, lag_on_arrival);
     report.retain(|id, _| {
         catalog.relations.get(id).is_none_or(|relation| {
             relation.schema_name != eddyline_protocol::catalog::REQUESTS_SCHEMA
@@ -124,7 +137,39 @@ pub fn evaluate(
             health.worst = uncompacted.remove(id).or(health.worst.take());
         }
     }
+    add_rejections(&mut report, catalog, &inputs, now);
     report
+}
+
+/// Passes rejected input downstream, beside the delays: neither hides the other.
+fn add_rejections(
+    report: &mut HealthReport,
+    catalog: &Catalog,
+    inputs: &BTreeMap<ObjectId, Vec<ObjectId>>,
+    now: u64,
+) {
+    let open = catalog
+        .rejections
+        .iter()
+        .filter_map(|(id, of)| Some((*id, of.count, of.epochs.as_ref()?.start())));
+    let readers = std::cell::LazyCell::new(|| {
+        let mut readers: BTreeMap<ObjectId, Vec<ObjectId>> = BTreeMap::new();
+        for (reader, inputs) in inputs {
+            inputs.iter().for_each(|input| readers.entry(*input).or_default().push(*reader));
+        }
+        readers
+    });
+    for (job, count, first) in open {
+        let mut affected = vec![job];
+        while let Some(id) = affected.pop() {
+            let Some(health) = report.get_mut(&id) else { continue };
+            if health.rejected.insert(job, count).is_none() {
+                let finding = HealthFinding::new(reason::REJECTED_ROWS, job, first.millis(), now);
+                health.incomplete.get_or_insert(finding);
+                affected.extend(readers.get(&id).into_iter().flatten());
+            }
+        }
+    }
 }
 
 /// Where each relation's rows come from. A source without a job is no input: each job has its own

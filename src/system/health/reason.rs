@@ -5,6 +5,8 @@
 pub enum HealthStatus {
     #[default]
     Healthy,
+    /// Current, but without some input that was rejected.
+    Degraded,
     /// Further behind than its target.
     Lagging,
     /// Blocked until the cause goes away.
@@ -14,9 +16,20 @@ pub enum HealthStatus {
 }
 
 impl HealthStatus {
+    /// From 0 to 3.
+    pub fn severity(self) -> u8 {
+        match self {
+            Self::Healthy => 0,
+            Self::Degraded | Self::Lagging => 1,
+            Self::Stalled => 2,
+            Self::Failed => 3,
+        }
+    }
+
     pub fn name(self) -> &'static str {
         match self {
             Self::Healthy => "healthy",
+            Self::Degraded => "degraded",
             Self::Lagging => "lagging",
             Self::Stalled => "stalled",
             Self::Failed => "failed",
@@ -41,6 +54,7 @@ macro_rules! reasons {
 }
 
 reasons! {
+    REJECTED_ROWS, "rejected_rows", Degraded, "has rejected input", "Find it in eddy_catalog.errors. Fix the cause and run REPLAY ERRORS, or run DISMISS ERRORS.";
     SOURCE_BACKLOG, "source_backlog", Lagging, "has a backlog", "Raise source_rate_limit, or the parallelism of the jobs that read it.";
     SINK_BACKLOG, "sink_backlog", Lagging, "has undelivered changes", "Check the target's response time, and sink_rate_limit.";
     MODEL_SLOW, "model_slow", Lagging, "waits for a model", "Check the endpoint's response time and rate limit.";

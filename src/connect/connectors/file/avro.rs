@@ -53,7 +53,8 @@ impl AvroFile {
         mut state: FileOffset,
         mut head: Bytes,
     ) -> Result<Result<Option<Self>>> {
-        let columns = RowBatchBuilder::new(&opener.columns, &opener.defaults);
+        let columns = RowBatchBuilder::new(&opener.columns, &opener.defaults)
+            .inferred(opener.spec.is_inferred);
         let container = loop {
             match AvroContainer::open(&head, columns.names()) {
                 Ok(Some(container)) => break container,

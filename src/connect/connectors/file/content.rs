@@ -1,12 +1,44 @@
 //! Streams a file's content, decompressed and transcoded to UTF-8.
 
 use super::fetch::{FetchedRange, SourceStore, fetch};
+use super::spec::FileSpec;
+use crate::messages::encodings::FileEncoding;
 use bytes::{Buf, Bytes};
+use eddyline_formats::csv::CsvFormat;
 use eddyline_formats::transcode::{Transcoder, truncated};
+use eddyline_formats::workbook::{MAX_WORKBOOK_BYTES, is_workbook, sheet_as_csv};
 use eddyline_types::{Error, Result, SqlState};
 
 /// Bytes of one request, and of one piece.
 pub(super) const RANGE_BYTES: u64 = 4 << 20;
+
+/// A workbook, which has no text until all of it is fetched.
+pub(super) struct WorkbookInput {
+    bytes: Vec<u8>,
+    sheet: Option<String>,
+    format: CsvFormat,
+}
+
+impl WorkbookInput {
+    pub(super) fn of(spec: &FileSpec, size: u64, head: &[u8]) -> Result<Option<Self>> {
+        let FileEncoding::Csv(options) = &spec.encoding else { return Ok(None) };
+        if !is_workbook(head) {
+            return Ok(None);
+        }
+        if size > MAX_WORKBOOK_BYTES {
+            let message = format!(
+                "the workbook or ZIP archive is larger than {} MiB",
+                MAX_WORKBOOK_BYTES >> 20
+            );
+            return Err(Error::user(SqlState::LIMIT_EXCEEDED, message).with_hint("Save it as CSV."));
+        }
+        Ok(Some(WorkbookInput {
+            bytes: Vec::new(),
+            sheet: spec.sheet.clone(),
+            format: options.format.clone(),
+        }))
+    }
+}
 
 /// A file being fetched.
 pub(super) struct FileContent {
@@ -15,6 +47,7 @@ pub(super) struct FileContent {
     /// The bytes of the file that are still to be fetched.
     pub(super) unfetched: std::ops::Range<u64>,
     pub(super) transcoder: Option<Transcoder>,
+    pub(super) workbook: Option<WorkbookInput>,
     /// Fetched, and not transcoded yet.
     pub(super) input: Bytes,
     /// Bytes of text to drop: compressed data can only be read from its start.
@@ -54,6 +87,14 @@ impl FileContent {
     }
 
     fn transcode(&mut self) -> Result<Bytes> {
+        if let Some(workbook) = &mut self.workbook {
+            workbook.bytes.extend(std::mem::take(&mut self.input));
+            let read = |WorkbookInput { bytes, sheet, format }| {
+                eddyline_env::spawn::heavy(true, || sheet_as_csv(&bytes, sheet.as_deref(), &format))
+            };
+            let whole = self.workbook.take_if(|_| self.unfetched.is_empty());
+            return Ok(whole.map(read).transpose()?.unwrap_or_default().into());
+        }
         let Some(transcoder) = &mut self.transcoder else {
             return Ok(std::mem::take(&mut self.input));
         };

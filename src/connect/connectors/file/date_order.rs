@@ -5,6 +5,7 @@ use super::offset::FileOffset;
 use super::open::{FileOpenOutcome, FileOpener, TextHead};
 use super::spec::FileReadMode;
 use super::text::TextDecoder;
+use crate::messages::encodings::FileEncoding;
 use crate::{Offsets, decode_error};
 use arrow::array::AsArray;
 use arrow::datatypes::DataType;
@@ -88,7 +89,8 @@ impl FileOpener {
             TextDecoder::Csv(decoder) => decoder.locale_mut(),
             TextDecoder::Json(reader, _) => reader.locale_mut(),
         };
-        locale.date_order = locale.date_order.or(state.date_order());
+        locale.date_order =
+            state.date_order().filter(|_| self.has_own_date_order()).or(locale.date_order);
         Ok(warning)
     }
 
@@ -106,13 +108,21 @@ impl FileOpener {
         })
     }
 
+    /// Whether a file's dates decide their order. An inferred one stands in where they cannot.
+    fn has_own_date_order(&self) -> bool {
+        let is_text = matches!(self.spec.encoding, FileEncoding::Csv(_) | FileEncoding::Json(_));
+        self.spec
+            .date_order
+            .is_none_or(|order| is_text && self.spec.is_inferred && order != DateOrder::Ymd)
+    }
+
     /// Notes the order in the offset, unless the options give it. Returns a warning if it stays
     /// unknown, and the month is taken to come first.
     pub(super) async fn detect_date_order(
         &self,
         state: &mut FileOffset,
     ) -> Result<Option<ErrorRecord>> {
-        if self.spec.date_order.is_some() || state.day_first.is_some() {
+        if !self.has_own_date_order() || state.day_first.is_some() {
             return Ok(None);
         }
         let order = self.date_order().await?;
@@ -138,6 +148,9 @@ impl FileOpener {
             .filter(|_| self.store.date_orders.lock().tailed.contains(&self.name));
         let mut evidence = DateEvidence::default();
         self.observe_dates(&self.name, start, usize::MAX, &mut evidence).await?;
+        if let inferred @ Some(_) = self.spec.date_order {
+            return Ok(Ok(evidence.order().unwrap_or(inferred)));
+        }
         if evidence.order().is_ok() || evidence.is_conclusive() {
             return Ok(evidence.order());
         }

@@ -1,7 +1,7 @@
 //! Opens a file: verifies its fingerprint, detects its format, and seeks to the saved position.
 
 use super::avro::AvroFile;
-use super::content::FileContent;
+use super::content::{FileContent, WorkbookInput};
 use super::fetch::{FetchedRange, SourceStore, fetch, retry_while_unavailable};
 use super::offset::{FileOffset, HEAD_BYTES, hash};
 use super::parquet::ParquetFile;
@@ -15,6 +15,7 @@ use eddyline_formats::csv::CsvStart;
 use eddyline_formats::json::JsonReader;
 use eddyline_formats::json::split::JsonLayout;
 use eddyline_formats::transcode::{BYTE_ORDER_MARK, Transcoder, check_is_text, too_large};
+use eddyline_formats::workbook::is_workbook;
 use eddyline_objects::ObjectInfo;
 use eddyline_protocol::{ColumnDef, ErrorRecord};
 use eddyline_types::{Error, Result, SqlState};
@@ -117,6 +118,25 @@ impl FileOpener {
             decode_error("decode", &error, Some(name.clone()), &self.split(), line, None)
         };
         missing.map(note).collect()
+    }
+
+    /// A warning if a file has fields that were not there when the columns were inferred.
+    fn unread_fields(
+        &self,
+        decoder: &eddyline_formats::csv::CsvDecoder,
+        line: u64,
+    ) -> Option<ErrorRecord> {
+        let is_read = |at: usize| decoder.mapping().iter().any(|(_, field)| *field == at);
+        let mut names = decoder.header().iter().enumerate();
+        let (_, name) =
+            names.find(|(at, name)| self.spec.is_inferred && !name.is_empty() && !is_read(*at))?;
+        let error = Error::user(
+            SqlState::UNDEFINED_COLUMN,
+            format!("no column reads the field \"{name}\""),
+        )
+        .with_hint("After ADD COLUMN, later files fill it.");
+        let record = decode_error("decode", &error, None, &self.split(), Some(line), None);
+        Some(ErrorRecord { is_warning: true, ..record })
     }
 
     /// A range of the file; `None` if it went away.
@@ -227,8 +247,11 @@ impl FileOpener {
 
     /// The content from a position on. Fails if the file is not text.
     fn content(&self, size: u64, head: &Bytes, from: u64) -> Result<FileContent> {
-        let transcoder = Transcoder::new(head, self.spec.charset)?;
-        let (first, skip) = if transcoder.is_some() { (0, from) } else { (from, 0) };
+        let workbook = WorkbookInput::of(&self.spec, size, head)?;
+        let transcoder =
+            if workbook.is_some() { None } else { Transcoder::new(head, self.spec.charset)? };
+        let (first, skip) =
+            if transcoder.is_some() || workbook.is_some() { (0, from) } else { (from, 0) };
         let input = head.slice((first as usize).min(head.len())..);
         let (store, name, is_growing) =
             (self.store.clone(), self.name.clone(), self.spec.mode == FileReadMode::Append);
@@ -237,6 +260,7 @@ impl FileOpener {
             name,
             unfetched: first + input.len() as u64..size,
             transcoder,
+            workbook,
             input,
             skip,
             is_growing,
@@ -255,7 +279,10 @@ impl FileOpener {
             Ok(content) => content,
             Err(error) => return Ok(Err(error)),
         };
-        let (is_plain, limit) = (content.transcoder.is_none(), self.spec.decompression_limit(size));
+        let (is_plain, limit) = (
+            content.transcoder.is_none() && content.workbook.is_none(),
+            self.spec.decompression_limit(size),
+        );
         let mut text = TextHead { bytes: Vec::new(), size: 0 };
         while !is_plain || text.bytes.len() < wanted {
             let piece = match content.next().await? {
@@ -355,13 +382,15 @@ impl FileOpener {
             FileReadMode::Append => LastLinePolicy::Growing,
             FileReadMode::Immutable
                 if self.quiet.as_ref() == Some(info)
-                    || eddyline_formats::transcode::is_compressed(&head) =>
+                    || eddyline_formats::transcode::is_compressed(&head)
+                    || is_workbook(&head) =>
             {
                 LastLinePolicy::Final
             }
             FileReadMode::Immutable => LastLinePolicy::Doubtful,
         };
-        let columns = RowBatchBuilder::new(&self.columns, &self.defaults);
+        let columns =
+            RowBatchBuilder::new(&self.columns, &self.defaults).inferred(self.spec.is_inferred);
         let (mut lines, at, line, known) = match self
             .text_start(info.size_bytes, &head, tail == LastLinePolicy::Final, &columns)
             .await?
@@ -384,6 +413,7 @@ impl FileOpener {
                     &fields,
                     Some(line - 1),
                 ));
+                errors.extend(self.unread_fields(decoder, line - 1));
             }
         }
         let (size, known) =

@@ -187,7 +187,8 @@ impl ParquetFile {
                 .map_err(unreadable)?,
             fields: Arc::new(fields.project(&read)?),
             schema: schema_of(&opener.columns),
-            converter: BatchConverter::new(&opener.columns, &opener.defaults),
+            converter: BatchConverter::new(&opener.columns, &opener.defaults)
+                .inferred(opener.spec.is_inferred),
             date_order: opener.spec.date_order.or(state.date_order()).unwrap_or_default(),
             rest: None,
             errors,

@@ -17,14 +17,14 @@ use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Decodes error records with the current columns. Returns the decoded rows and the remaining
-/// errors.
+/// Decodes error records with the current columns. Returns the decoded rows, and the position
+/// and error of each other record.
 pub(crate) async fn replay(
     spec: &ConnectorSpec,
     defaults: &ColumnDefaults,
     records: &[UndecodedRecord],
     access: &AccessPolicy,
-) -> Result<(RecordBatch, Vec<Error>)> {
+) -> Result<(RecordBatch, Vec<(usize, Error)>)> {
     let file = Arc::new(FileSpec::parse(spec)?);
     if matches!(file.encoding, FileEncoding::Avro | FileEncoding::Parquet) {
         return Err(Error::unsupported(format!(
@@ -34,8 +34,8 @@ pub(crate) async fn replay(
         .with_hint("Their positions are in eddy_catalog.errors."));
     }
     let store = SourceStore::open(&file.place.store_url, access)?;
-    let mut by_file: BTreeMap<String, Vec<&UndecodedRecord>> = BTreeMap::new();
-    for record in records {
+    let mut by_file: BTreeMap<String, Vec<(usize, &UndecodedRecord)>> = BTreeMap::new();
+    for (at, record) in records.iter().enumerate() {
         let position: serde_json::Value = record
             .position
             .as_deref()
@@ -44,13 +44,13 @@ pub(crate) async fn replay(
         by_file
             .entry(position["file"].as_str().unwrap_or_default().to_owned())
             .or_default()
-            .push(record);
+            .push((at, record));
     }
     let (mut batches, mut refused) = (Vec::new(), Vec::new());
     for (split, records) in by_file {
         let name = split.strip_prefix(&file.place.shown_prefix).unwrap_or(&split).to_owned();
         let defaults = super::partition::with_folder_values(&name, &spec.columns, defaults);
-        let mut columns = RowBatchBuilder::new(&spec.columns, &defaults);
+        let mut columns = RowBatchBuilder::new(&spec.columns, &defaults).inferred(file.is_inferred);
         let opener = FileOpener {
             store: store.clone(),
             spec: file.clone(),
@@ -63,10 +63,10 @@ pub(crate) async fn replay(
         let mut lines = lines(&opener, &columns)
             .await
             .map_err(|error| error.context(format_args!("file \"{split}\"")));
-        for record in records {
+        for (at, record) in records {
             let lines = lines.as_mut().map_err(|error| error.clone());
-            refused
-                .extend(lines.and_then(|lines| append(lines, record.whole()?, &mut columns)).err());
+            let appended = lines.and_then(|lines| append(lines, record.whole()?, &mut columns));
+            refused.extend(appended.err().map(|error| (at, error)));
         }
         batches.push(columns.finish()?);
     }

@@ -46,6 +46,7 @@ pub fn encoding_of_name(name: &str) -> Option<&'static str> {
         "json" | "ndjson" | "jsonl" => Some("json"),
         "parquet" => Some("parquet"),
         "avro" => Some("avro"),
+        "xlsx" | "xlsm" | "xls" => Some("xlsx"),
         _ => None,
     })
 }

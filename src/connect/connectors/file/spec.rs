@@ -4,6 +4,7 @@ use crate::access::FileLocation;
 use crate::messages::encodings;
 use crate::messages::encodings::FileEncoding;
 use crate::options::{OptionReader, invalid};
+use eddyline_formats::convert::inferred::INFERRED;
 use eddyline_formats::convert::locale::TextLocale;
 use eddyline_formats::transcode::Charset;
 use eddyline_protocol::ConnectorSpec;
@@ -36,6 +37,23 @@ pub(crate) enum FileReadMode {
     Append,
 }
 
+impl FileReadMode {
+    fn parse(options: &mut OptionReader<'_>, encoding: &FileEncoding) -> Result<Self> {
+        match options.text("mode").unwrap_or("immutable") {
+            "immutable" => Ok(FileReadMode::Immutable),
+            "append" if *encoding == FileEncoding::Parquet => Err(Error::user(
+                SqlState::INVALID_PARAMETER_VALUE,
+                "option \"mode\" cannot be \"append\" for Parquet files",
+            )
+            .with_hint(
+                "A Parquet file ends with its index and cannot grow: use mode = 'immutable'.",
+            )),
+            "append" => Ok(FileReadMode::Append),
+            other => Err(invalid("mode", other, "'immutable' or 'append'")),
+        }
+    }
+}
+
 /// The connector's settings.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct FileSpec {
@@ -45,6 +63,10 @@ pub(crate) struct FileSpec {
     pub(crate) charset: Option<&'static Charset>,
     /// Of dates that are text, in any encoding.
     pub(crate) date_order: Option<DateOrder>,
+    /// The columns were inferred, and the date order only stands in for that of a file.
+    pub(crate) is_inferred: bool,
+    /// Of a workbook.
+    pub(crate) sheet: Option<String>,
     pub(crate) mode: FileReadMode,
     /// Time between two listings.
     pub(crate) poll_interval: Duration,
@@ -82,23 +104,18 @@ impl FileSpec {
         } else {
             encodings::date_order(&mut encode)?
         };
+        let is_inferred = encode.flag(INFERRED, false)?;
+        let sheet = matches!(encoding, FileEncoding::Csv(_))
+            .then(|| encode.text("sheet"))
+            .flatten()
+            .map(str::to_owned);
         encodings::finish(spec, encode)?;
+        if let Some(sheet) = sheet.as_ref().filter(|sheet| sheet.is_empty()) {
+            return Err(invalid("sheet", sheet, "the name of a sheet"));
+        }
         let mut options = OptionReader::new(&spec.options);
         let place = FileLocation::parse(&super::store_options::path(spec, &mut options, true)?)?;
-        let mode = match options.text("mode").unwrap_or("immutable") {
-            "immutable" => FileReadMode::Immutable,
-            "append" if encoding == FileEncoding::Parquet => {
-                return Err(Error::user(
-                    SqlState::INVALID_PARAMETER_VALUE,
-                    "option \"mode\" cannot be \"append\" for Parquet files",
-                )
-                .with_hint(
-                    "A Parquet file ends with its index and cannot grow: use mode = 'immutable'.",
-                ));
-            }
-            "append" => FileReadMode::Append,
-            other => return Err(invalid("mode", other, "'immutable' or 'append'")),
-        };
+        let mode = FileReadMode::parse(&mut options, &encoding)?;
         let poll_interval = options.duration("poll_interval", Duration::from_secs(1))?;
         if poll_interval < Duration::from_millis(1) {
             return Err(invalid(
@@ -118,6 +135,8 @@ impl FileSpec {
             encoding,
             charset,
             date_order,
+            is_inferred,
+            sheet,
             mode,
             poll_interval,
             settle,

@@ -80,7 +80,9 @@ pub(super) async fn read_backlog(
         let Some(job) = catalog.jobs.get(&id.into()).filter(|_| relation.table.is_some()) else {
             return Ok(());
         };
-        let readers = sources(&job.graph).filter(|(_, spec)| !is_paused(spec)).count() as u64
+        let readers = sources(&job.graph)
+            .filter(|(_, spec)| !is_paused(spec) && !job.continues_reading())
+            .count() as u64
             * u64::from(job.parallelism);
         match &job.status {
             JobStatus::Quarantined { reason } => {
@@ -134,10 +136,9 @@ async fn reach_offsets(
     let frontend = &session.frontend;
     let catalog = frontend.catalog();
     let read_by = |id: ObjectId| {
-        let job = catalog
-            .jobs
-            .get(&id.into())
-            .filter(|job| job.status == JobStatus::Running && job.graph.output.is_some());
+        let job = catalog.jobs.get(&id.into()).filter(|job| {
+            job.status == JobStatus::Running && job.graph.output.is_some() && !job.is_fed_table()
+        });
         job.into_iter()
             .flat_map(|job| sources(&job.graph))
             .filter(|(_, spec)| !is_paused(spec))

@@ -243,7 +243,7 @@ impl DdlRun<'_> {
         {
             succession = None;
         }
-        if planner.may_resend() && succession.is_some() {
+        if planner.may_resend() && succession.as_ref().is_some_and(|of| of.is_idempotent) {
             successor.keep_position();
         }
         // A dependent that loses its position anyway needs `allow_state_loss` instead.

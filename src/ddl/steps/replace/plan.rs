@@ -92,7 +92,10 @@ fn plan_with(
             None => {
                 let create =
                     planner.bind_successor(session, &old, successor.definition.as_ref())?;
-                if planner.may_resend() && SinkSuccession::of(session, old.id, &create).is_some() {
+                if planner.may_resend()
+                    && SinkSuccession::of(session, old.id, &create)
+                        .is_some_and(|of| of.is_idempotent)
+                {
                     successor.keep_position();
                 }
                 notices.extend(create.notices.iter().map(Notice::notice));

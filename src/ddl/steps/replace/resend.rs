@@ -1,4 +1,4 @@
-//! Lets the successor of an upsert sink leave exactly its own rows in the target.
+//! Lets the successor of a sink with a key leave exactly its own rows in the target.
 //!
 //! It delivers all of them again, and deletes the keys that only its predecessor had. A staged view
 //! of the predecessor's query keeps those until the swap.
@@ -43,13 +43,15 @@ pub(super) fn has_same_identity(old: &FragmentGraph, new: &FragmentGraph) -> boo
     sink_node(old).map(identity) == sink_node(new).map(identity)
 }
 
-/// A running upsert sink whose successor can take over its keys.
+/// A running sink whose successor can take over its keys.
 pub(super) struct SinkSuccession {
     /// As committed: the sink has seen none of its transaction's changes.
     catalog: Arc<Catalog>,
     sink: Arc<Relation>,
     /// Conditions for the keys that their new types would change.
     changed_keys: Vec<String>,
+    /// A row that is delivered again changes nothing at the target. A change event does.
+    pub is_idempotent: bool,
 }
 
 impl SinkSuccession {
@@ -63,8 +65,12 @@ impl SinkSuccession {
         let graphs = [job.graph.as_ref(), new.graph.as_ref()?];
         // A backfill gives all rows only if it waits for no source and no model.
         let is_complete = |graph: &FragmentGraph| {
-            let upserts = |log: &eddyline_protocol::plan::SinkLog| log.mode == SinkMode::Upserts;
-            sink_node(graph).is_some_and(|sink| sink.log.as_ref().is_some_and(upserts))
+            let has_key = |sink: &SinkNode| {
+                sink.log.as_ref().is_some_and(|log| log.mode != SinkMode::Puts)
+                    && !sink.key.is_empty()
+                    && sink.key.iter().all(|at| *at < sink.spec.columns.len())
+            };
+            sink_node(graph).is_some_and(has_key)
                 && !graph.fragments.iter().any(|of| matches!(of.head, FragmentHead::Source { .. }))
                 && graph.external_calls().next().is_none()
         };
@@ -79,7 +85,13 @@ impl SinkSuccession {
         let is_possible = !catalog.is_upgrading()
             && graphs.into_iter().all(is_complete)
             && has_same_identity(graphs[0], graphs[1]);
-        is_possible.then(|| SinkSuccession { catalog: catalog.clone(), sink, changed_keys })
+        let is_idempotent = after.log.as_ref().is_some_and(|log| log.mode == SinkMode::Upserts);
+        is_possible.then(|| SinkSuccession {
+            catalog: catalog.clone(),
+            sink,
+            changed_keys,
+            is_idempotent,
+        })
     }
 
     /// Whether a new definition names the same target.

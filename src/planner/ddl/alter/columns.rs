@@ -33,6 +33,23 @@ impl AlterTableBinder<'_, '_> {
         .with_hint("The connector reads it by this name. Create another table, or a view."))
     }
 
+    /// Whether a table's connector can simply leave a field out.
+    fn can_stop_reading(&self, position: usize) -> bool {
+        let name = &self.new.columns[position].name;
+        let is_named = |(option, value): (&String, &String)| {
+            option.starts_with("include.") && value == name
+                || option.starts_with(&format!("fields.{name}."))
+        };
+        self.new.spec().is_some_and(|spec| {
+            !matches!(spec.encode.as_str(), "bytes" | "text")
+                && !spec.has_snapshots()
+                && !spec.options.iter().any(is_named)
+        }) && self.new.cdc_source().is_none()
+            && !self.new.key.contains(&position)
+            && !crate::ddl::deploy::reads_by_position(&self.new)
+            && !self.binder.context.catalog.is_upgrading()
+    }
+
     /// Whether the column was added.
     pub(super) fn add(&mut self, tree: &ColumnTree, if_not_exists: bool) -> Result<bool> {
         if !is_new_column(&self.new, &tree.name.name, if_not_exists)? {
@@ -176,7 +193,9 @@ impl AlterTableBinder<'_, '_> {
                 ),
             ));
         }
-        self.check_unread_by_name(position, "dropping")?;
+        if !self.can_stop_reading(position) {
+            self.check_unread_by_name(position, "dropping")?;
+        }
         if self.new.columns.iter().filter(|c| !c.hidden).count() == 1 {
             return Err(Error::unsupported("the only column of a table cannot be dropped")
                 .with_hint("Drop the table."));
@@ -347,13 +366,15 @@ impl AlterTableBinder<'_, '_> {
                 .dependents(self.new.id)
                 .any(|r| r.has_job() && r.index().is_none())
         {
+            // Their plans rely on the column having no NULL.
             let message = format!(
                 "what reads table \"{}\" relies on column \"{}\" having no NULL",
                 self.new.name, column.name
             );
-            return Err(Error::user(SqlState::DEPENDENT_OBJECTS, message).with_hint(
-                "Drop the materialized views and sinks that read it first, and create them again.",
-            ));
+            self.rewrite("DROP NOT NULL").map_err(|_| {
+                Error::user(SqlState::DEPENDENT_OBJECTS, message)
+                    .with_hint("Drop the materialized views and sinks that read it first, and create them again.")
+            })?;
         }
         let column = &mut self.new.columns[position];
         (column.nullable, column.required) = (true, false);
@@ -407,7 +428,7 @@ impl AlterTableBinder<'_, '_> {
         if keeps_values {
             return Ok(());
         }
-        if !may_rebuild && !is_json {
+        if !may_rebuild && !is_json && self.new.spec().is_none() {
             self.check_has_no_readers(position)?;
         }
         self.check_new_type(position)?;

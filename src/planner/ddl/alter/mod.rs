@@ -111,6 +111,10 @@ fn bind_source(binder: &Binder<'_>, tree: &AlterTree, old: &Relation) -> Result<
     }
     let mut new = old.clone();
     for action in &tree.actions {
+        if let AlterAction::Watermark(column, expr) = action {
+            super::time::alter_watermark(binder, &mut new, column, expr)?;
+            continue;
+        }
         let AlterAction::Add { column, if_not_exists, constraints } = action else {
             return Err(Error::unsupported(
                 "dropping, renaming or changing a column of a source is not supported",
@@ -127,7 +131,7 @@ fn bind_source(binder: &Binder<'_>, tree: &AlterTree, old: &Relation) -> Result<
             });
         }
     }
-    if new.columns == old.columns {
+    if new == *old {
         return Ok(BoundStatement::Nothing { tag: "ALTER SOURCE" });
     }
     finish_relation(binder, &mut new)?;
@@ -255,6 +259,9 @@ impl AlterTableBinder<'_, '_> {
                 super::constraints::distribute(&mut self.new, columns)?;
                 self.rewrite("SET DISTRIBUTED BY")
             }
+            AlterAction::Watermark(column, expr) => {
+                super::time::alter_watermark(self.binder, &mut self.new, column, expr)
+            }
             AlterAction::Defer { name, deferral } => self.defer(name, *deferral),
         }
     }
@@ -282,11 +289,21 @@ impl AlterTableBinder<'_, '_> {
     }
 
     fn rewrite(&mut self, what: &str) -> Result<()> {
-        let is_fed = self.new.spec().is_some() || self.new.time != Default::default();
-        if is_fed && self.new.cdc_source().is_none() {
+        let spec = self.new.spec().filter(|_| self.new.cdc_source().is_none());
+        let obstacle = match spec {
+            _ if self.new.time != Default::default() && self.new.cdc_source().is_none() => {
+                Some("a watermark or a retention period")
+            }
+            Some(spec) if spec.acknowledges() => Some("a connector that acknowledges messages"),
+            Some(spec) if spec.has_snapshots() => Some("a connector that reads snapshots"),
+            Some(_) if self.binder.context.catalog.is_upgrading() => {
+                Some("a connector during an upgrade")
+            }
+            _ => None,
+        };
+        if let Some(obstacle) = obstacle {
             return Err(Error::unsupported(format!(
-                "{what} is not supported in a table with a connector, a watermark or a retention \
-                 period"
+                "{what} is not supported in a table with {obstacle}"
             ))
             .with_hint("Create another table, and INSERT INTO ... SELECT."));
         }
@@ -343,6 +360,7 @@ impl AlterTableBinder<'_, '_> {
         let checked = required_generated;
         let is_same = stored(&self.new) == stored(self.old)
             && self.new.spec() == self.old.spec()
+            && self.new.time == self.old.time
             && checked(&self.new) == checked(self.old);
         let graph =
             if is_same { None } else { Some(Box::new(plan_table(self.binder, &self.new)?)) };

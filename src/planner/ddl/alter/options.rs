@@ -24,7 +24,7 @@ pub(crate) fn bind_options(
     configure: impl FnOnce(&OptionChanges) -> Result<BoundStatement>,
 ) -> Result<BoundStatement> {
     let (own, others): (OptionChanges, OptionChanges) =
-        changes.clone().into_iter().partition(|(name, _)| time::is_time_option(name));
+        changes.clone().into_iter().partition(|(name, _)| time::is_own_option(name));
     if own.is_empty() || kind == RelationKind::Sink {
         return configure(changes);
     }

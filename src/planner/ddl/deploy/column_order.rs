@@ -21,14 +21,14 @@ fn visible(table: &Relation) -> impl Iterator<Item = &ColumnDef> {
 }
 
 /// Whether a connector fills columns by their order.
-fn reads_by_position(table: &Relation) -> bool {
+pub(crate) fn reads_by_position(table: &Relation) -> bool {
     table.spec().is_some_and(|spec| {
         let flag = |name: &str| {
             eddyline_types::value_parse::parse_bool(spec.encode_options.get(name)?).ok()
         };
         let is_file =
             spec.source_kind() == Some(eddyline_protocol::connector::traits::SourceKind::Files);
-        spec.encode == "csv"
+        matches!(spec.encode.as_str(), "csv" | "xlsx")
             && (!is_file || flag("without_header") == Some(true) || flag("header") == Some(false))
     })
 }

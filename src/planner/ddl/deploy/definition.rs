@@ -371,7 +371,7 @@ impl DefinitionReader<'_> {
                 read_connector(relation, tree, object);
                 match relation.kind() {
                     RelationKind::Sink => object.body = self.sink_body(relation, tree)? + emit,
-                    _ => self.read_table(relation, tree, object)?,
+                    _ => self.read_table(relation, tree, &statements, object)?,
                 }
             }
             StatementTree::Object(tree) => {
@@ -440,7 +440,7 @@ fn read_connector(relation: &Relation, tree: &CreateTree, object: &mut ObjectDef
     let Some(spec) = relation.spec() else {
         return object
             .options
-            .retain(|name, _| name == "timezone" || crate::ddl::time::is_time_option(name));
+            .retain(|name, _| name == "timezone" || crate::ddl::time::is_own_option(name));
     };
     for (name, value) in &mut object.options {
         spec.options.get(name).into_iter().for_each(|stored| value.clone_from(stored));

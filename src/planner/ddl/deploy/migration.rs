@@ -5,7 +5,7 @@ use super::dump::is_credential;
 use super::files::UNSET;
 use super::{DefinitionReader, ObjectDefinition, is_same_sql, literal, tokens};
 use crate::ddl::current_names::has_plan_of;
-use crate::ddl::time::is_time_option;
+use crate::ddl::time::is_own_option;
 use eddyline_protocol::catalog::BoundInput;
 use eddyline_protocol::{ColumnType, ConnectorSpec, Relation};
 use eddyline_types::identifier::quote_ident;
@@ -130,6 +130,15 @@ impl ObjectDefinition {
     /// Takes from the old definition the credentials whose variables are not set, and whether it is
     /// paused.
     pub fn completed_by(&self, old: &ObjectDefinition) -> ObjectDefinition {
+        let mut wanted = self.clone();
+        // Earlier releases did not record that columns were inferred.
+        wanted
+            .encode_options
+            .retain(|name, _| name != "inferred" || old.encode_options.contains_key(name));
+        wanted.with_credentials_of(old)
+    }
+
+    fn with_credentials_of(&self, old: &ObjectDefinition) -> ObjectDefinition {
         let mut new = self.clone();
         for (options, stored) in
             [(&mut new.options, &old.options), (&mut new.encode_options, &old.encode_options)]
@@ -160,11 +169,9 @@ impl ObjectDefinition {
         is_alterable: IsAlterable,
     ) -> Result<Vec<MigrationStep>> {
         let has_same_body = is_same_sql(&self.body, &old.body);
+        let lateness = self.watermark_change(old);
         let has_same_clauses = has_same_body
-            && is_same_sql(
-                self.watermark.as_deref().unwrap_or_default(),
-                old.watermark.as_deref().unwrap_or_default(),
-            )
+            && self.watermark.is_some() == old.watermark.is_some()
             && (&self.format, &self.encode_options) == (&old.format, &old.encode_options);
         let is_captured = self.relation.as_ref().is_some_and(|relation| relation.is_cdc());
         let replacement = || vec![step("replace", self.statement("CREATE OR REPLACE"))];
@@ -205,7 +212,11 @@ impl ObjectDefinition {
                     of.columns.iter().map(|column| format!("{column}, ")).collect::<String>()
                 };
                 match self.option_changes(old, is_alterable) {
-                    Ok(steps) if has_same_clauses && is_same_sql(&columns(self), &columns(old)) => {
+                    Ok(steps)
+                        if has_same_clauses
+                            && self.has_watermark_column_of(old)
+                            && is_same_sql(&columns(self), &columns(old)) =>
+                    {
                         steps
                     }
                     Err(error) if is_captured => return Err(error),
@@ -235,7 +246,20 @@ impl ObjectDefinition {
             "subscription" => return Err(self.refuse("the relation and the retention")),
             _ => replacement(),
         };
-        Ok([self.links(old), steps].concat())
+        let lateness = lateness.filter(|_| steps.iter().all(|step| step.action != "replace"));
+        Ok([self.links(old), steps, Vec::from_iter(lateness)].concat())
+    }
+
+    fn has_watermark_column_of(&self, old: &ObjectDefinition) -> bool {
+        let column =
+            |of: &ObjectDefinition| Some(of.relation.as_ref()?.time.watermark.as_ref()?.column);
+        column(self) == column(old)
+    }
+
+    fn watermark_change(&self, old: &ObjectDefinition) -> Option<MigrationStep> {
+        let (new, old) = self.watermark.as_ref().zip(old.watermark.as_ref())?;
+        (!is_same_sql(new, old))
+            .then(|| self.alter(MigrationPhase::Define, &format!("ALTER {new}")))
     }
 
     fn new_labels(&self, old: &ObjectDefinition) -> Option<Vec<MigrationStep>> {
@@ -414,7 +438,7 @@ impl ObjectDefinition {
             let probe = |spec: &ConnectorSpec| {
                 spec.options.clone().into_iter().chain([(name.clone(), UNSET.to_owned())]).collect()
             };
-            if !is_time_option(name) && !spec.is_some_and(|spec| is_alterable(spec, &probe(spec))) {
+            if !is_own_option(name) && !spec.is_some_and(|spec| is_alterable(spec, &probe(spec))) {
                 return Err(self.refuse(&format!("option \"{name}\"")));
             }
             match value {

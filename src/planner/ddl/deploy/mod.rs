@@ -11,6 +11,7 @@ mod migration;
 mod tables;
 
 pub use column_order::StoredOrder;
+pub(crate) use column_order::reads_by_position;
 pub use definition::{DefinitionReader, ObjectDefinition};
 pub use eddyline_sql::statement::apply::ApplyRequest;
 pub use files::{

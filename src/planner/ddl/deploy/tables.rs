@@ -7,8 +7,10 @@ use arrow::datatypes::DataType;
 use eddyline_protocol::catalog::IdentityGeneration;
 use eddyline_protocol::constraint::OnDuplicate;
 use eddyline_protocol::{ColumnDef, Relation, RelationKind};
+use eddyline_sql::ParsedStatement;
 use eddyline_sql::bind::dml::parse_expr;
 use eddyline_sql::parse::CreateTree;
+use eddyline_sql::parse::{AlterAction, LocatedName, ObjectTree, StatementTree};
 use eddyline_types::Result;
 use eddyline_types::identifier::quote_ident;
 use std::fmt;
@@ -37,6 +39,27 @@ impl fmt::Display for ColumnClause {
             self.default
         )
     }
+}
+
+fn last_watermark<'t>(
+    tree: &'t CreateTree,
+    statements: &'t [ParsedStatement],
+) -> Option<(&'t LocatedName, &'t sqlparser::ast::Expr)> {
+    let alters = statements.iter().filter_map(|statement| match &statement.tree {
+        StatementTree::Object(tree) => {
+            if let ObjectTree::AlterTable(alter) = tree.as_ref() {
+                Some(alter)
+            } else {
+                None
+            }
+        }
+        _ => None,
+    });
+    let altered = alters.flat_map(|alter| &alter.actions).rev().find_map(|action| match action {
+        AlterAction::Watermark(column, expr) => Some((column, expr.as_ref())),
+        _ => None,
+    });
+    altered.or(tree.watermark.as_ref().map(|(column, expr)| (column, expr)))
 }
 
 impl DefinitionReader<'_> {
@@ -85,6 +108,7 @@ impl DefinitionReader<'_> {
         &self,
         table: &Relation,
         tree: &CreateTree,
+        statements: &[ParsedStatement],
         object: &mut ObjectDefinition,
     ) -> Result<()> {
         let included: Vec<_> =
@@ -105,7 +129,7 @@ impl DefinitionReader<'_> {
             object.body += &format!(" INCLUDE {what} AS {}", quote_ident(&column.name));
         }
         if let Some(((written, expr), watermark)) =
-            tree.watermark.as_ref().zip(table.time.watermark.as_ref())
+            last_watermark(tree, statements).zip(table.time.watermark.as_ref())
         {
             let name = &table.columns[watermark.column].name;
             let mut text = expr.to_string();
@@ -133,7 +157,12 @@ impl DefinitionReader<'_> {
             object.body += &format!(
                 " FROM {} TABLE {}",
                 self.get(source)?.qualified_name(),
-                literal(upstream)
+                literal(
+                    table
+                        .spec()
+                        .and_then(|spec| spec.options.get(eddyline_protocol::cdc::SOURCE_TABLE))
+                        .unwrap_or(upstream)
+                )
             );
         }
         self.read_constraints(table, object)

@@ -123,6 +123,9 @@ pub(crate) trait LoggedStatement: Send + Sync {
     /// Whether it is DML, which may also change tables that it does not name.
     fn is_dml(&self) -> bool;
 
+    /// The name that a table has afterwards, if that is another.
+    fn renames(&self, table: &TableName) -> Option<TableName>;
+
     /// Applies it to the definition of a table that it names. `None`: it changes no row.
     fn apply(&self, table: &mut UpstreamTable) -> Option<TableInvalidation>;
 }
@@ -338,6 +341,11 @@ pub(crate) trait UpstreamCatalog: Send {
 
     /// The names of a schema's tables.
     async fn tables(&mut self, schema: &str) -> Result<Vec<String>>;
+
+    /// The current name of a table, if the server knows tables by more than their names.
+    async fn name_of(&mut self, _table: &UpstreamTable) -> Result<Option<TableName>> {
+        Ok(None)
+    }
 
     /// Tables with triggers, updatable views and functions.
     async fn indirect_writers(&mut self) -> Result<Vec<TableName>> {

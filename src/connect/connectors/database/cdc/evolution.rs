@@ -30,6 +30,9 @@ fn is_transient(error: &Error) -> bool {
 impl CdcTable {
     /// Handles the current upstream definition.
     pub fn observe(&mut self, found: Result<UpstreamTable>) {
+        if !self.is_stale() || self.state.may_recover {
+            self.state.renames.observe(&found);
+        }
         let found = found.and_then(|new| self.check_granted(&new).map(|()| new));
         let mut new = match found {
             _ if self.is_stale() && !self.state.may_recover => return,
@@ -45,7 +48,9 @@ impl CdcTable {
         };
         let old = self.state.schema.definition.as_ref();
         let is_replaced = old.is_some_and(|old| old.identity != new.identity);
-        if is_replaced && !self.state.is_requested {
+        // An altered publication may have left out changes, but the table is the same.
+        let is_same_table = old.is_some_and(|old| old.oid.is_some() && old.oid == new.oid);
+        if is_replaced && !self.state.is_requested && (!is_same_table || self.options.has_events) {
             let or_publication =
                 if new.oid.is_some() { ", or its publication was changed" } else { "" };
             let message = format!("table {} was replaced at the source{or_publication}", self.name);

@@ -63,7 +63,7 @@ fn agrees(definition: &UpstreamTable, layout: &PacketLayout) -> bool {
 
 impl CdcReader {
     /// A connection that is in no snapshot.
-    async fn upstream(&mut self) -> Result<&mut CdcConnection> {
+    pub(super) async fn upstream(&mut self) -> Result<&mut CdcConnection> {
         Ok(match &mut self.upstream {
             Some(connected) => connected,
             none => none.insert(connect(&self.options).await?),
@@ -168,6 +168,7 @@ impl CdcReader {
             let is_indirect =
                 statement.is_dml() && indirect.iter().any(|writer| statement.names(writer));
             for (id, table) in &mut self.tables {
+                table.state.renames.take_statement(&table.name, statement.as_ref());
                 if is_indirect {
                     table.invalidate(&TableInvalidation::Changed(
                         "a trigger, view or function ran with binlog_format = STATEMENT",

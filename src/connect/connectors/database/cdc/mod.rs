@@ -24,6 +24,7 @@ mod monitor;
 pub(super) mod options;
 mod outbox;
 mod reader;
+mod renames;
 mod schema;
 mod snapshot;
 pub(super) mod spool;
@@ -75,6 +76,13 @@ pub trait CdcHost: SourceCheckpoints {
     /// dropped.
     fn migrate(&self, table: Arc<Relation>, migration: TableMigration)
     -> BoxFuture<'_, Result<()>>;
+
+    /// Gives a table other options.
+    fn configure(
+        &self,
+        table: Arc<Relation>,
+        options: std::collections::BTreeMap<String, String>,
+    ) -> BoxFuture<'_, Result<()>>;
 
     /// Runs a statement to completion with the privileges of the source's owner.
     fn execute_as_owner(&self, statement: String) -> BoxFuture<'_, Result<()>>;

@@ -1,12 +1,13 @@
 //! Polls the upstream database every second for table definitions and replication lag.
 
 use super::connection::{CdcConnection, CdcPosition, connect};
+use super::contract::UpstreamTable;
 use super::options::CdcSourceOptions;
-use super::table::TableDescription;
+use super::table::{CdcTable, TableDescription};
 use crate::connectors::database::{OwnedTask, TableName};
 use eddyline_env::{clock, spawn};
 use eddyline_protocol::cdc::CdcLogStatus;
-use eddyline_types::{ObjectId, Result};
+use eddyline_types::{ObjectId, Result, SqlState};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,12 +23,47 @@ const DUTY: u32 = 20;
 const MAX_SAMPLES: usize = 4096;
 const UNKNOWN_END: u64 = u64::MAX;
 
+/// What the monitor knows of a [`CdcTable`].
+#[derive(Clone)]
+pub(super) struct WatchedTable {
+    version: u64,
+    name: TableName,
+    former_name: Option<TableName>,
+    inherits: bool,
+}
+
+impl From<&CdcTable> for WatchedTable {
+    fn from(table: &CdcTable) -> Self {
+        WatchedTable {
+            version: table.version,
+            name: table.name.clone(),
+            former_name: table.state.renames.former.clone(),
+            inherits: table.options.inherits,
+        }
+    }
+}
+
+impl WatchedTable {
+    async fn describe(&self, database: &mut CdcConnection) -> Result<Result<UpstreamTable>> {
+        let found = database.describe(&self.name, true, self.inherits).await?;
+        if let Some(former) = self.former_name.as_ref().filter(|_| found.is_ok())
+            && !database
+                .describe(former, false, false)
+                .await?
+                .is_err_and(|error| error.sqlstate() == SqlState::UNDEFINED_TABLE)
+        {
+            return Ok(Err(super::renames::name_reused(former, &self.name)));
+        }
+        Ok(found)
+    }
+}
+
 /// State shared by the reader and the monitor.
 pub(super) struct MonitorState {
     /// The applied position.
     pub position: Option<CdcPosition>,
-    /// The tables to describe, each with its version and whether it includes its children.
-    pub tables: Vec<(ObjectId, u64, TableName, bool)>,
+    /// The tables to describe.
+    pub tables: Vec<(ObjectId, WatchedTable)>,
     /// The results for `tables`.
     pub definitions: Vec<(ObjectId, TableDescription)>,
     /// The tables of `auto.import.schema`.
@@ -113,9 +149,9 @@ impl UpstreamPoller {
         if began >= self.definitions_at {
             let mut definitions = Vec::new();
             let mut blocked = Duration::ZERO;
-            for (id, version, name, inherits) in tables {
-                let asked = clock::now();
-                match database.describe(&name, true, inherits).await {
+            for (id, table) in tables {
+                let (asked, version) = (clock::now(), table.version);
+                match table.describe(database).await {
                     Err(error) if error.sqlstate().0 == "55P03" => blocked += asked.elapsed(),
                     found => definitions
                         .push((id, TableDescription { version, offset: 0, found: found? })),

@@ -169,7 +169,7 @@ impl CdcSourceOptions {
 /// `CREATE TABLE .. WITH .. FROM source TABLE`.
 pub(super) struct CdcTableOptions {
     /// As the user wrote it.
-    name: String,
+    pub name: String,
     pub snapshot: bool,
     /// Maximum rows per snapshot chunk.
     pub batch_size: usize,

@@ -336,7 +336,7 @@ impl CdcReader {
                 .get_mut(&relation.id)
                 .filter(|table| is_new || table.mode != mode || table.relation != *relation)
             {
-                table.take_relation(relation, mode)?;
+                table.take_relation(relation, &self.options, mode)?;
                 self.has_schema_changes = true;
             }
         }
@@ -382,21 +382,24 @@ impl CdcReader {
                 .filter(|durable| self.position.as_ref().is_some_and(|at| at.includes(durable))),
         );
         let shared = self.monitor.shared.clone();
+        let (definitions, names) = {
+            let mut shared = shared.lock();
+            (std::mem::take(&mut shared.definitions), shared.schema_tables.clone())
+        };
+        for (id, description) in definitions {
+            // One that waits already is reached first.
+            self.tables.get_mut(&id).map(|table| table.description.get_or_insert(description));
+        }
+        self.take_descriptions();
+        self.follow_renames().await?;
         {
             let mut shared = shared.lock();
-            for (id, description) in std::mem::take(&mut shared.definitions) {
-                // One that waits already is reached first.
-                self.tables.get_mut(&id).map(|table| table.description.get_or_insert(description));
-            }
-            self.take_descriptions();
             let live = self
                 .tables
                 .iter()
                 .filter(|(_, table)| !table.is_stale() || table.state.may_recover);
-            shared.tables = live
-                .map(|(id, table)| (*id, table.version, table.name.clone(), table.options.inherits))
-                .collect();
-            shared.status.import_error = self.import_tables(shared.schema_tables.clone());
+            shared.tables = live.map(|(id, table)| (*id, table.into())).collect();
+            shared.status.import_error = self.import_tables(names);
         }
         self.check_upgraded_tables().await?;
         self.end_holds().await?;

@@ -65,6 +65,7 @@ pub(super) struct CdcTableState {
     pub may_recover: bool,
     /// An earlier release has captured it, and may have left out rows or missed renamed labels.
     pub is_unchecked: bool,
+    pub renames: super::renames::TableRenames,
     /// The ID of the last change event.
     pub last_event: u64,
     /// The reason for the last new snapshot, or for a skipped schema change.
@@ -236,15 +237,24 @@ impl CdcTable {
     }
 
     /// Applies ALTER TABLE.
-    pub fn take_relation(&mut self, relation: &Arc<Relation>, mode: SchemaMode) -> Result<()> {
+    pub fn take_relation(
+        &mut self,
+        relation: &Arc<Relation>,
+        source: &CdcSourceOptions,
+        mode: SchemaMode,
+    ) -> Result<()> {
         self.relation = relation.clone();
         self.mode = mode;
         self.options = CdcTableOptions::parse(self.spec())?;
+        self.name = self.options.table(source)?;
         if self.state.request != self.options.request {
             let state = &mut self.state;
+            let is_renamed = state.renames.request == self.options.request;
+            state.renames.former.take_if(|_| !is_renamed);
             (state.request, state.is_requested, state.copies) =
                 (self.options.request.clone(), true, !self.options.has_events);
-            (state.phase, state.note, self.refused) = (SnapshotPhase::Pending, None, None);
+            let note = is_renamed.then(|| "copied again after it was renamed".to_owned());
+            (state.phase, state.note, self.refused) = (SnapshotPhase::Pending, note, None);
             self.restart();
         }
         let columns: Vec<String> =

@@ -184,6 +184,15 @@ impl BinlogStatement {
         !self.dialect.logs_cascades && (0..self.tokens.len()).any(is_cascade)
     }
 
+    /// The table that some tokens begin with.
+    fn table_name(&self, tokens: &[BinlogToken]) -> Option<TableName> {
+        let (schema, name) = match tokens {
+            [schema, dot, name, ..] if dot.word() == "." => (&schema.text, name),
+            _ => (&self.database, tokens.first()?),
+        };
+        Some(TableName { schema: schema.clone(), name: name.text.clone() })
+    }
+
     /// The table of an ALTER TABLE, and the tokens after it.
     fn altered(&self) -> Option<(TableName, &[BinlogToken])> {
         let start = (1..4).find(|at| self.word(0) == "ALTER" && self.word(*at) == "TABLE")? + 1;
@@ -205,6 +214,33 @@ impl LoggedStatement for BinlogStatement {
     fn is_dml(&self) -> bool {
         ["INSERT", "UPDATE", "DELETE", "REPLACE", "LOAD", "WITH", "SELECT", "DO"]
             .contains(&self.word(0).as_str())
+    }
+
+    fn renames(&self, table: &TableName) -> Option<TableName> {
+        let is_to = |token: &BinlogToken| matches!(token.word().as_str(), "TO" | "AS");
+        let is_comma = |token: &BinlogToken| token.word() == ",";
+        let mut name = table.clone();
+        if let Some((_, clauses)) = self.altered().filter(|(altered, _)| altered == table) {
+            for clause in clauses.split(is_comma).filter(|clause| alter::moves_rows(clause)) {
+                let [verb, rest @ ..] = clause else { continue };
+                let rest = if rest.first().is_some_and(is_to) { &rest[1..] } else { rest };
+                name = self.table_name(rest).filter(|_| verb.word() == "RENAME").unwrap_or(name);
+            }
+        } else if self.word(0) == "RENAME" && self.word(1).starts_with("TABLE") {
+            let first = if self.word(2) == "IF" { 4 } else { 2 };
+            for (from, to) in self
+                .tokens
+                .get(first..)?
+                .split(is_comma)
+                .filter_map(|pair| pair.split_at_checked(pair.iter().position(is_to)?))
+            {
+                name = self
+                    .table_name(&to[1..])
+                    .filter(|_| self.table_name(from).as_ref() == Some(&name))
+                    .unwrap_or(name);
+            }
+        }
+        (name != *table).then_some(name)
     }
 
     fn apply(&self, table: &mut UpstreamTable) -> Option<TableInvalidation> {

@@ -287,6 +287,17 @@ impl UpstreamCatalog for PostgresSource {
         Ok(check_inheritance(&found, &leaves).and(checked).and(published).map(|()| found))
     }
 
+    async fn name_of(&mut self, table: &UpstreamTable) -> Result<Option<TableName>> {
+        let sql = format!(
+            "SELECT nspname, relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = {}",
+            table.oid.unwrap_or(0)
+        );
+        let rows = self.client.query(&sql).await?;
+        Ok(rows
+            .first()
+            .map(|row| TableName { schema: field(row, 0).into(), name: field(row, 1).into() }))
+    }
+
     async fn tables(&mut self, schema: &str) -> Result<Vec<String>> {
         let sql = format!(
             "SELECT relname FROM pg_namespace n LEFT JOIN pg_class c ON c.relnamespace = n.oid AND relkind IN ('r', 'p') AND NOT relispartition

@@ -30,12 +30,17 @@ pub(super) struct RowChange {
     /// Tuples of SQL constants. `values` is `None` for a delete.
     key: String,
     values: Option<String>,
+    has_null_key: bool,
     /// For each self-referencing foreign key, the referencing and the referenced values.
     references: Vec<[String; 2]>,
     pub spelling: KeySpelling,
 }
 
 impl RowChange {
+    fn bytes(&self) -> usize {
+        self.values.as_ref().unwrap_or(&self.key).len()
+    }
+
     pub fn is_upsert(&self) -> bool {
         self.values.is_some()
     }
@@ -122,7 +127,8 @@ impl SinkSqlBuilder {
                     .iter()
                     .map(|sides| sides.each_ref().map(tuple))
                     .collect();
-                rows.push(RowChange { index, key, values, references, spelling });
+                let has_null_key = self.null_key_column(changes, index).is_some();
+                rows.push(RowChange { index, key, values, has_null_key, references, spelling });
             }
         }
         let (upserts, deletes): (Vec<_>, Vec<_>) =
@@ -130,10 +136,33 @@ impl SinkSqlBuilder {
         parents_first(upserts).chain(deletes).collect()
     }
 
-    /// The rows with a NULL in their key.
+    fn null_key_column(&self, changes: &SinkChanges, row: usize) -> Option<&usize> {
+        self.options.key.iter().find(|at| changes.rows.column(**at).is_null(row))
+    }
+
+    /// The rows that no statement can have.
+    pub fn oversized(&self, rows: &[RowChange]) -> Vec<(usize, Error)> {
+        let Some(limit) = self.rules.max_statement_bytes else { return Vec::new() };
+        let (head, tail) = self.insert();
+        let check = |row: &RowChange| {
+            let bytes = head.len() + row.bytes() + tail.len();
+            let message = || {
+                format!(
+                    "the row takes {bytes} bytes, and the target's max_allowed_packet is {limit}"
+                )
+            };
+            (bytes + 1 >= limit)
+                .then(|| (row.index, Error::user(SqlState::LIMIT_EXCEEDED, message())))
+        };
+        let mut rejected = Vec::from_iter(rows.iter().filter_map(check));
+        rejected.sort_by_key(|(index, _)| *index);
+        rejected
+    }
+
+    /// The rows with a NULL in their key, unless the target takes those.
     pub fn null_keys(&self, changes: &SinkChanges) -> Vec<(usize, Error)> {
         let check = |row: usize| {
-            let at = self.options.key.iter().find(|at| changes.rows.column(**at).is_null(row))?;
+            let at = self.null_key_column(changes, row).filter(|_| !self.rules.has_null_keys)?;
             Some((
                 row,
                 Error::user(
@@ -192,13 +221,14 @@ impl SinkSqlBuilder {
         } else {
             STATEMENT_BYTES
         };
-        let mut bytes = 0;
-        let is_last = |row: &RowChange| {
-            bytes = if bytes < limit { bytes } else { 0 }
-                + row.values.as_ref().unwrap_or(&row.key).len();
-            bytes >= limit
+        let limit = self.rules.max_statement_bytes.map_or(limit, |packet| limit.min(packet / 2));
+        let mut bytes = rows.first().map_or(0, RowChange::bytes);
+        let fits = |_: &RowChange, next: &RowChange| {
+            let fits = bytes + next.bytes() < limit;
+            bytes = if fits { bytes } else { 0 } + next.bytes() + 1;
+            fits
         };
-        rows.split_inclusive(is_last).collect()
+        rows.chunk_by(fits).collect()
     }
 
     /// The condition for the target's rows that have exactly these keys.
@@ -217,7 +247,12 @@ impl SinkSqlBuilder {
             } else {
                 String::new()
             };
-            format!("({}) IN ({types}{keys})", columns(&self.target()))
+            let own = columns(&self.target());
+            let nulls = rows
+                .iter()
+                .filter(|row| row.has_null_key)
+                .map(|row| format!(" OR ({own}) IS NOT DISTINCT FROM {}", row.key));
+            format!("(({own}) IN ({types}{keys}){})", String::from_iter(nulls))
         };
         if self.rules.inexact_keys.is_empty() {
             condition(false)

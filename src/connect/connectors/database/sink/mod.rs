@@ -268,8 +268,10 @@ impl SinkWriter for DatabaseWriter {
         if rejected.is_empty() {
             rejected = self.statements.rounded_values(&changes)?;
         }
+        let rows =
+            if rejected.is_empty() { self.statements.row_changes(&changes) } else { Vec::new() };
+        rejected.extend(self.statements.oversized(&rows));
         if rejected.is_empty() {
-            let rows = self.statements.row_changes(&changes);
             match self.try_rows_in_order(&rows).await? {
                 Ok(()) => {}
                 // Halves of the batch would fail for lack of each other.

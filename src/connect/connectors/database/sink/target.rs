@@ -27,6 +27,10 @@ pub(super) struct TargetRules {
     /// The other columns that have outgrown a table which the sink may have created, with their types
     /// there.
     pub outgrown: BTreeMap<usize, DataType>,
+    /// Its unique index has NULLS NOT DISTINCT.
+    pub has_null_keys: bool,
+    /// MySQL's `max_allowed_packet`.
+    pub max_statement_bytes: Option<usize>,
     /// MySQL's FLOAT key columns, which it compares in double precision.
     pub float_keys: Vec<usize>,
     /// The referencing and the referenced columns of each foreign key that is checked or cascades
@@ -183,8 +187,32 @@ impl DatabaseWriter {
         Ok(())
     }
 
+    async fn read_limits(&mut self) -> Result<TargetRules> {
+        if !self.statements.is_postgres() {
+            let max_statement_bytes =
+                first(&self.query("SELECT @@max_allowed_packet").await?, 0).parse().ok();
+            return Ok(TargetRules { max_statement_bytes, ..TargetRules::default() });
+        }
+        let sql = format!(
+            "SELECT indexrelid, attname FROM pg_index i JOIN pg_attribute ON attrelid = indrelid AND attnum = ANY (indkey[:indnkeyatts - 1])
+             WHERE indrelid = {} AND indpred IS NULL AND indexprs IS NULL AND to_jsonb(i) ->> 'indnullsnotdistinct' = 'true' ORDER BY 1",
+            self.regclass(&self.statements.target())
+        );
+        let (rows, key) = (self.query(&sql).await?, &self.statements.options.key);
+        let is_key = |index: &[Vec<Option<String>>]| {
+            index.len() == key.len()
+                && index
+                    .iter()
+                    .all(|row| self.position_of(field(row, 1)).is_some_and(|at| key.contains(&at)))
+        };
+        Ok(TargetRules {
+            has_null_keys: rows.chunk_by(|a, b| a[0] == b[0]).any(is_key),
+            ..TargetRules::default()
+        })
+    }
+
     pub(super) async fn read_rules(&mut self) -> Result<TargetRules> {
-        let mut rules = TargetRules::default();
+        let mut rules = self.read_limits().await?;
         let is_postgres = self.statements.is_postgres();
         let (keys, others): (Vec<_>, Vec<_>) = self
             .target_columns()
