@@ -150,7 +150,7 @@ impl TableCommitter {
         self.refresh(None).await?;
         self.table.check_writable()?;
         // A column that someone has dropped since would come back without its values.
-        self.declared.may_evolve &= self.progress.is_none();
+        self.declared.may_add_columns &= self.progress.is_none();
         let is_overwriting = self.is_overwriting();
         let updates = self.declared.schema_updates(&self.table.metadata)?;
         if !updates.is_empty() {

@@ -27,8 +27,10 @@ pub struct TableDeclaration {
     pub location: Option<String>,
     /// Of a new table.
     pub properties: BTreeMap<String, String>,
-    /// Columns may be added and widened.
-    pub may_evolve: bool,
+    /// Columns that the table lacks are added.
+    pub may_add_columns: bool,
+    /// Columns that are narrower in the table are widened.
+    pub may_widen: bool,
     /// The first commit replaces all rows.
     pub overwrites: bool,
     /// An append-only sink repeats the rows of its predecessor, which had so many of its columns.
@@ -281,7 +283,7 @@ impl TableDeclaration {
                 Some(at) => self
                     .merge_type(&mut stored[at].of, &field.of)
                     .map_err(|error| field.blame(error))?,
-                None if self.may_evolve => stored.push(field.clone()),
+                None if self.may_add_columns => stored.push(field.clone()),
                 None => {
                     let error = Error::user(
                         SqlState::UNDEFINED_COLUMN,
@@ -299,7 +301,7 @@ impl TableDeclaration {
     /// Where the table stays narrower, each value is checked.
     fn merge_type(&self, stored: &mut IcebergType, own: &IcebergType) -> Result<()> {
         use IcebergType as T;
-        if self.may_evolve && stored.widens_to(own) {
+        if self.may_widen && stored.widens_to(own) {
             *stored = own.clone();
         }
         match (stored, own) {

@@ -84,7 +84,8 @@ impl IcebergSinkSpec {
                 .unwrap_or(false),
             repeated_columns: options.number(REPEATED_COLUMNS, 0, 0)? as usize,
             first_sink: options.text(FIRST_SINK).map(str::to_owned),
-            may_evolve: options.flag(AUTO_SCHEMA_CHANGE, creates)?,
+            may_add_columns: options.flag(AUTO_SCHEMA_CHANGE, creates)?,
+            may_widen: options.flag(AUTO_SCHEMA_CHANGE, creates)?,
         };
         options.finish("connector \"iceberg\"")?;
         Ok(IcebergSinkSpec { settings, declared, policy, creates, commit_interval })
