@@ -9,11 +9,12 @@
 //! through renames.
 
 use crate::convert::{Datum, RecordError, RowBatchBuilder, RowBuilder, shown};
-use arrow::array::RecordBatch;
+use arrow::array::{Array, ArrayRef, BooleanArray, RecordBatch, make_comparator};
+use arrow::compute::{SortOptions, filter_record_batch};
 use eddyline_protocol::RowAction;
 use eddyline_protocol::error_record::MAX_RECORDS_PER_EPOCH;
 use eddyline_protocol::row_action::KEPT_GROUP;
-use eddyline_protocol::{ConnectorSpec, ErrorRecord};
+use eddyline_protocol::{ColumnDef, ConnectorSpec, ErrorRecord};
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
 
@@ -41,6 +42,8 @@ const UNCHANGED: i32 = -2;
 const POSITIONAL: char = '\u{1}';
 /// The first character of a [`constant_name`].
 const CONSTANT: char = '\u{2}';
+/// The first character of the only name in a [`range_sweep`].
+const RANGES: char = '\u{3}';
 
 /// One value of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,6 +80,43 @@ pub fn positional_name(positions: impl Iterator<Item = usize>) -> String {
 /// rows.
 pub fn constant_name(position: usize, value: &str) -> String {
     format!("{CONSTANT}{position}={value}")
+}
+
+/// A packet that limits a sweep to some ranges of a stored column. Each has an inclusive and an
+/// exclusive bound; `None` is unbounded.
+pub fn range_sweep<'a>(
+    position: usize,
+    ranges: impl Iterator<Item = [Option<&'a str>; 2]>,
+) -> Vec<u8> {
+    let mut packet = header([format!("{RANGES}{position}")]);
+    for bound in ranges.flatten() {
+        packet.push(record::PUT);
+        push_value(&mut packet, bound.map(str::as_bytes));
+    }
+    packet
+}
+
+/// The ranges of a [`range_sweep`].
+pub struct SweptRanges {
+    position: usize,
+    /// Two for each range.
+    bounds: ArrayRef,
+}
+
+impl SweptRanges {
+    /// The stored rows that are in one of them.
+    pub fn filter(&self, rows: &RecordBatch) -> Result<RecordBatch> {
+        let order =
+            make_comparator(rows.column(self.position), &self.bounds, SortOptions::default())?;
+        let is_inside = |row: usize| {
+            (0..self.bounds.len()).step_by(2).any(|at| {
+                (self.bounds.is_null(at) || order(row, at).is_ge())
+                    && (self.bounds.is_null(at + 1) || order(row, at + 1).is_lt())
+            })
+        };
+        let inside = BooleanArray::from_iter((0..rows.num_rows()).map(|row| Some(is_inside(row))));
+        Ok(filter_record_batch(rows, &inside)?)
+    }
 }
 
 /// Calls `visit` with the kind and the values of each record of a packet.
@@ -149,7 +189,7 @@ fn with_reason((error, column): RecordError, text: &[u8]) -> RecordError {
 /// Turns packets into the rows of one table, each with its action as a weight.
 pub struct ChangeDecoder {
     columns: RowBatchBuilder,
-    ours: Vec<String>,
+    ours: Vec<ColumnDef>,
     key: Vec<usize>,
     /// The stored position of each local column.
     positions: Vec<usize>,
@@ -167,15 +207,12 @@ impl ChangeDecoder {
     pub fn new(spec: &ConnectorSpec, positions: Vec<usize>) -> Self {
         let mut spec = spec.clone();
         spec.columns.iter_mut().for_each(|column| {
-            *column = eddyline_protocol::ColumnDef {
-                required: false,
-                ty: column.ty.without_shown_type(),
-                ..column.clone()
-            }
+            *column =
+                ColumnDef { required: false, ty: column.ty.without_shown_type(), ..column.clone() }
         });
         ChangeDecoder {
             columns: RowBatchBuilder::of_source(&spec, &Default::default(), &[]),
-            ours: spec.columns.into_iter().map(|column| column.name).collect(),
+            ours: spec.columns,
             key: spec.key,
             sources: vec![None; positions.len()],
             positions,
@@ -190,34 +227,55 @@ impl ChangeDecoder {
         self.columns.rows()
     }
 
+    /// The ranges of a packet that is a [`range_sweep`].
+    pub fn swept_ranges(&self, packet: &[u8]) -> Result<Option<SweptRanges>> {
+        let header = next_value(&mut { packet })?.text().unwrap_or_default();
+        let Some(name) = header.strip_prefix(&[RANGES as u8]) else { return Ok(None) };
+        let at = self.local_column(String::from_utf8_lossy(name).trim_end_matches('\0'))?;
+        let column = ColumnDef { nullable: true, ..self.ours[at].clone() };
+        let mut bounds = RowBatchBuilder::new(&[column], &Default::default());
+        let mut texts = Vec::new();
+        for_each_record(packet, |_, values| texts.push(values[0].text()))?;
+        for text in texts {
+            let appended = bounds.append(|row: &mut RowBuilder<'_>| match text {
+                Some(text) => row.set_text(0, text),
+                None => row.set(0, &Datum::Null),
+            });
+            appended.map_err(|(error, _): RecordError| error)?;
+        }
+        let bounds = bounds.finish()?.column(0).clone();
+        Ok(Some(SweptRanges { position: self.positions[at], bounds }))
+    }
+
+    /// The local column at a stored position.
+    fn local_column(&self, position: &str) -> Result<usize> {
+        let found =
+            position.parse().ok().and_then(|position| self.positions.binary_search(&position).ok());
+        found.ok_or_else(|| {
+            Error::unavailable("the table was altered, and its job has not restarted yet")
+        })
+    }
+
     fn read_header(&mut self, header: &[u8]) -> Result<()> {
         let names = String::from_utf8_lossy(header);
         let names = names.split_terminator('\0');
-        let column = |position: &str| {
-            let found = position
-                .parse()
-                .ok()
-                .and_then(|position| self.positions.binary_search(&position).ok());
-            found.ok_or_else(|| {
-                Error::unavailable("the table was altered, and its job has not restarted yet")
-            })
-        };
         let is_positional = header.starts_with(&[POSITIONAL as u8]);
         self.sources = self
             .ours
             .iter()
-            .map(|ours| if is_positional { None } else { find_column(names.clone(), ours) })
+            .map(|ours| if is_positional { None } else { find_column(names.clone(), &ours.name) })
             .collect();
         self.constant = None;
         for (source, name) in names.enumerate() {
             for position in name.strip_prefix(POSITIONAL).unwrap_or_default().split_terminator(',')
             {
-                self.sources[column(position)?] = Some(source);
+                let at = self.local_column(position)?;
+                self.sources[at] = Some(source);
             }
             if let Some((position, value)) =
                 name.strip_prefix(CONSTANT).and_then(|rest| rest.split_once('='))
             {
-                self.constant = Some((column(position)?, value.to_owned()));
+                self.constant = Some((self.local_column(position)?, value.to_owned()));
             }
         }
         self.header = header.to_vec();
@@ -334,10 +392,11 @@ impl ChangeDecoder {
             .ours
             .iter()
             .zip(&self.sources)
-            .filter_map(|(name, source)| Some((name, values[(*source)?])));
+            .filter_map(|(ours, source)| Some((ours, values[(*source)?])));
         let known = known.filter(|(_, value)| *value != CdcValue::Unchanged);
-        let row: serde_json::Map<_, _> =
-            known.map(|(name, value)| (name.clone(), value.text().map(shown).into())).collect();
+        let row: serde_json::Map<_, _> = known
+            .map(|(ours, value)| (ours.name.clone(), value.text().map(shown).into()))
+            .collect();
         errors.push(ErrorRecord {
             kind: "decode".into(),
             expression: column,

@@ -10,7 +10,7 @@ use arrow::array::{
     Array, ArrayRef, AsArray, BinaryArray, BooleanArray, Int64Array, RecordBatch, new_null_array,
 };
 use arrow::datatypes::Int64Type;
-use eddyline_formats::changes::{ChangeDecoder, records};
+use eddyline_formats::changes::{ChangeDecoder, SweptRanges, records};
 use eddyline_protocol::RowAction;
 use eddyline_protocol::cdc::{
     COMMIT_TIME, CdcEnvelope, IDENTITY_COLUMNS, REJECTED_VALUE_MARK, ROW_KEY,
@@ -56,6 +56,8 @@ struct StaleRowSweep {
     generation: u64,
     /// The last table key that was read.
     after: Option<Vec<u8>>,
+    /// `None`: the whole table.
+    ranges: Option<SweptRanges>,
 }
 
 /// Decodes CDC packets for one table and removes stale rows after a resnapshot.
@@ -161,12 +163,15 @@ impl CdcOperator {
         let generation = CdcEnvelope::of_row(&packets, next).0.generation;
         while next < packets.num_rows() && self.decoder.rows() < CHUNK_ROWS {
             let (envelope, packet) = CdcEnvelope::of_row(&packets, next);
-            if envelope.generation != generation || packet.is_empty() && self.decoder.rows() > 0 {
+            let ranges =
+                if packet.is_empty() { None } else { self.decoder.swept_ranges(packet)? };
+            let is_sweep = packet.is_empty() || ranges.is_some();
+            if envelope.generation != generation || is_sweep && self.decoder.rows() > 0 {
                 break;
             }
             next += 1;
-            if packet.is_empty() {
-                self.sweep = Some(StaleRowSweep { generation, after: None });
+            if is_sweep {
+                self.sweep = Some(StaleRowSweep { generation, after: None, ranges });
                 break;
             }
             self.decoder.decode(packet, envelope.is_copying, &mut cx.errors)?;
@@ -281,18 +286,20 @@ impl CdcOperator {
             .filter(&is_unseen.collect())
     }
 
-    fn take_page(&mut self, page: StateRows) -> Result<()> {
-        let generation = self
+    fn take_page(&mut self, mut page: StateRows) -> Result<()> {
+        let StaleRowSweep { generation, ranges, .. } = self
             .sweep
-            .as_ref()
-            .ok_or_else(|| Error::internal("a page of the table comes without a sweep"))?
-            .generation;
+            .take()
+            .ok_or_else(|| Error::internal("a page of the table comes without a sweep"))?;
+        if let Some(ranges) = &ranges {
+            page.rows = ranges.filter(&page.rows)?;
+        }
         let after = page
             .keys
             .as_ref()
             .and_then(|keys| keys.iter().next_back().flatten())
             .map(<[u8]>::to_vec);
-        self.sweep = (!page.last).then_some(StaleRowSweep { generation, after });
+        self.sweep = (!page.last).then_some(StaleRowSweep { generation, after, ranges });
         // A stored row keeps the digest that it had before its table was altered.
         let digests = match self.row_key {
             Some(at) => page

@@ -409,3 +409,31 @@ def test_settings_of_the_server_and_of_its_clients_hide_no_change(server):
     server.expect(counts, [("200", "1", "200")])
     mysql.run("--\tit's\nTRUNCATE t")
     server.expect(counts, [("0", "1", "200")])
+
+
+def test_events_go_on_after_an_online_schema_change(family, server):
+    family.run("CREATE TABLE t (id INT PRIMARY KEY)", "CREATE TABLE busy (id INT)")
+    server.run(
+        family.source(),
+        "CREATE TABLE events (*) WITH (events = 'true') FROM shop TABLE 't'",
+        "WAIT",
+        "FLUSH",
+    )
+    server.kill()
+    family.run(
+        "INSERT INTO t VALUES (1)",
+        "CREATE TABLE _t_new LIKE t",
+        "ALTER TABLE _t_new ADD note TEXT",
+        "INSERT INTO _t_new (id) SELECT id FROM t",
+        "RENAME TABLE t TO _t_old, _t_new TO t",
+        "DROP TABLE _t_old",
+        "INSERT INTO t VALUES (2, 'a')",
+        "FLUSH BINARY LOGS",
+        *["INSERT INTO busy VALUES (1)"] * 500,
+    )
+    server.restart()
+    server.expect(
+        "SELECT after FROM events ORDER BY after ->> 'id'",
+        [('{"id": 1}',), ('{"id": 2, "note": "a"}',)],
+    )
+    server.status("events", "streaming")

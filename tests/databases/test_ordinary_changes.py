@@ -1,5 +1,7 @@
 """Ordinary changes of a source or a target have a way forward."""
 
+import itertools
+
 import pytest
 
 from databases.test_migrations import is_postgres
@@ -149,3 +151,48 @@ def test_a_standby_gives_the_row_of_a_transaction_from_before_the_publication(se
         server.status("t", "snapshot", "of the primary")
         early.execute("COMMIT")
     server.follows(standby, "SELECT * FROM t")
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        ("BIGINT", "{} - 15"),
+        ("DATE", "DATE '2025-01-01' + {}"),
+        pytest.param(
+            "TIMESTAMPTZ",
+            "TIMESTAMPTZ '2025-01-01 00:00+05:30' + {} * INTERVAL '1 ms'",
+            marks=pytest.mark.full,
+        ),
+        pytest.param(
+            "UUID", "rpad(to_hex({} + 112), 32, '0')::uuid", marks=pytest.mark.full
+        ),
+    ],
+    ids=["bigint", "date", "timestamptz", "uuid"],
+)
+def test_only_the_range_of_a_removed_partition_is_read(postgres, server, kind, value):
+    bounds = ["MINVALUE", *(value.format(n) for n in (10, 20, 30, 40)), "MAXVALUE"]
+    postgres.run(
+        f"CREATE TABLE t (id INT, at {kind}, PRIMARY KEY (id, at)) PARTITION BY RANGE (at)",
+        *(
+            f"CREATE TABLE p{n} PARTITION OF t FOR VALUES FROM ({low}) TO ({high})"
+            for n, (low, high) in enumerate(itertools.pairwise(bounds))
+        ),
+        "CREATE TABLE rest PARTITION OF t DEFAULT",
+        f"INSERT INTO t SELECT n, {value.format('n')} FROM generate_series(0, 49) n",
+    )
+    server.run(postgres.source())
+    server.capture("t")
+    for change, rows_read in [
+        ("DROP TABLE p0", 0),
+        (f"DROP TABLE p2; INSERT INTO t VALUES (99, {value.format(25)})", 1),
+        ("DELETE FROM t WHERE id = 11; ALTER TABLE t DETACH PARTITION p4", 0),
+        ("TRUNCATE p3", 0),
+        ("DROP TABLE rest", 9),
+    ]:
+        postgres.run(change)
+        server.follows(postgres, "SELECT id FROM t")
+        server.expect(
+            "SELECT status, snapshot_rows FROM eddy_catalog.cdc_tables",
+            [("streaming", str(rows_read))],
+        )
+    assert server.verified("t") == []

@@ -187,7 +187,6 @@ def test_a_rewrite_or_a_rename_that_the_log_does_not_show_is_noticed(postgres, s
     [
         "DROP TABLE t; CREATE TABLE t (id INT PRIMARY KEY)",
         "DROP PUBLICATION p",
-        "ALTER PUBLICATION p DROP TABLE t; DELETE FROM t; ALTER PUBLICATION p ADD TABLE t",
     ],
 )
 def test_a_table_that_the_log_has_left_out_is_stale_until_resnapshot(
@@ -202,6 +201,18 @@ def test_a_table_that_the_log_has_left_out_is_stale_until_resnapshot(
     assert server.verified("t") == []
     postgres.run("INSERT INTO t VALUES (3)")
     server.follows(postgres, "SELECT * FROM t")
+
+
+def test_a_table_that_was_unpublished_for_a_while_is_copied_again(postgres, server):
+    postgres.run("CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
+    server.run(postgres.source(publication__name="p"))
+    server.capture("t")
+    postgres.run(
+        "ALTER PUBLICATION p DROP TABLE t; DELETE FROM t; ALTER PUBLICATION p ADD TABLE t",
+        "INSERT INTO t VALUES (2)",
+    )
+    server.follows(postgres, "SELECT * FROM t")
+    server.status("t", "streaming", "copied again")
 
 
 @pytest.mark.parametrize(

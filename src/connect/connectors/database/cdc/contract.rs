@@ -2,7 +2,7 @@
 
 use super::options::CdcSourceOptions;
 use super::spool::PacketSpool;
-pub(crate) use super::upstream::{SourceColumn, StoragePart, UpstreamTable};
+pub(crate) use super::upstream::{PartitionRange, SourceColumn, StoragePart, UpstreamTable};
 use crate::connectors::database::{OwnedTask, TableName};
 use async_trait::async_trait;
 use eddyline_types::{Error, ErrorCause, Result, SqlState};
@@ -337,6 +337,15 @@ pub(crate) trait UpstreamCatalog: Send {
     /// The [`LogPosition::offset`] from which on the definitions that were just read may be used.
     async fn described_offset(&mut self) -> Result<u64> {
         Ok(0)
+    }
+
+    /// Whether the log may have DDL on a table within these offsets.
+    async fn has_ddl(
+        &mut self,
+        _table: &TableName,
+        _offsets: std::ops::Range<u64>,
+    ) -> Result<bool> {
+        Ok(true)
     }
 
     /// The names of a schema's tables.

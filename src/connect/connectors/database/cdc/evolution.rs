@@ -2,10 +2,11 @@
 //! copied again, or becomes stale.
 
 use super::contract::{LoggedStatement, SourceColumn, TableInvalidation, UpstreamTable, not_ready};
-use super::migration::{MigrationKind, TableMigration};
-use super::schema::RowImpact;
+use super::migration::{MigrationKind, TableMigration, has_type};
+use super::schema::{REWRITE, RowImpact};
 use super::spool::PacketLayout;
 use super::table::{CdcTable, SCHEMA_CHANGE, SnapshotPhase};
+use super::upstream::PartitionRange;
 use crate::with_hint;
 use eddyline_env::clock;
 use eddyline_formats::changes::{constant_name, header, positional_name};
@@ -17,6 +18,8 @@ use std::time::Duration;
 /// The least delay between two statements, in which the node's catalog catches up.
 const MIGRATION_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_MIGRATION_INTERVAL: Duration = Duration::from_secs(60);
+/// A sweep compares each row with each range.
+const MAX_RANGES: usize = 100;
 const UNCERTAIN_COLUMNS: &str = "several schema changes";
 
 /// Whether a statement may succeed later without anybody's help.
@@ -158,18 +161,37 @@ impl CdcTable {
             RowImpact::Changed(reason) if self.options.has_events => {
                 self.state.note = Some(format!("rows may have changed without events in {reason}"))
             }
-            RowImpact::Attached(new) => {
-                let is_rest_copied = self.state.phase == SnapshotPhase::Streaming
-                    || !self.state.partitions.is_empty();
-                let partitions = [new, self.state.partitions.clone()].concat();
-                self.copy_again("a partition was attached");
-                if is_rest_copied && self.has_key() && self.is_copying() {
-                    self.state.partitions = partitions;
-                }
+            RowImpact::Partitions(_, ranges) if self.options.has_events && !ranges.is_empty() => {
+                self.take_impact(RowImpact::Changed(REWRITE))
             }
+            RowImpact::Partitions(parts, ranges) => self.copy_partitions(parts, ranges),
             RowImpact::Changed(reason) => self.copy_again(reason),
             RowImpact::Ambiguous => self.suspend(SCHEMA_CHANGE),
         }
+    }
+
+    /// Copies some partitions and ranges again, or else the whole table.
+    fn copy_partitions(&mut self, mut parts: Vec<String>, mut ranges: Vec<PartitionRange>) {
+        let is_rest_copied =
+            self.state.phase == SnapshotPhase::Streaming || self.state.is_partial();
+        parts.extend_from_slice(&self.state.partitions);
+        ranges.extend_from_slice(&self.state.ranges);
+        self.copy_again(if ranges.is_empty() { "a partition was attached" } else { REWRITE });
+        let can_sweep = ranges.len() <= MAX_RANGES
+            && ranges.iter().all(|range| self.range_position(range).is_some());
+        if is_rest_copied && can_sweep && self.has_key() && self.is_copying() {
+            (self.state.partitions, self.state.ranges) = (parts, ranges);
+        }
+    }
+
+    /// The position of our column that can be compared with the bounds of a range.
+    pub fn range_position(&self, range: &PartitionRange) -> Option<usize> {
+        let theirs = self.state.schema.definition.as_ref()?.column(range.column)?;
+        self.state.schema.positions(range.column).find(|at| {
+            self.relation.key.contains(at)
+                && has_type(&self.relation.columns[*at], &theirs.sql_type)
+                && !self.mode.is_upgrading
+        })
     }
 
     /// Decides what follows from the definitions on both sides.

@@ -153,13 +153,13 @@ impl CdcReader {
             let end = self.upstream().await?.described_offset().await?;
             let mut after = self.position.clone();
             after.iter_mut().for_each(|position| position.advance(&transaction.step));
+            let start = after.map_or(0, |after| after.offset());
+            let name = self.tables[&id].name.clone();
             let known = self.tables[&id].state.schema.definition.as_ref();
-            if after.is_some_and(|after| after.offset() >= end)
-                || found
-                    .as_ref()
-                    .ok()
-                    .zip(known)
-                    .is_none_or(|(found, known)| found.decodes_like(known))
+            let pair = found.as_ref().ok().zip(known);
+            if start >= end
+                || pair.is_none_or(|(found, known)| found.decodes_like(known))
+                || !self.upstream().await?.has_ddl(&name, start..end).await?
             {
                 current.insert(id, found);
             }

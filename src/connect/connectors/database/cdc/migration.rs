@@ -128,7 +128,7 @@ fn length(column: &ColumnDef) -> Option<u32> {
 }
 
 /// Whether a column has a [`SourceColumn::sql_type`].
-fn has_type(column: &ColumnDef, sql_type: &str) -> bool {
+pub(super) fn has_type(column: &ColumnDef, sql_type: &str) -> bool {
     if let Some(own) = column.ty.numeric_modifier() {
         return numeric_modifier(sql_type) == Some(own)
             && sql_type.ends_with("[]") == column.ty.data_type.is_nested();

@@ -330,7 +330,11 @@ impl CdcReader {
                 self.add_table(relation)?;
             }
             let is_staged = catalog.staged.contains_key(&relation.id);
-            let mode = SchemaMode { changes_schema: self.options.changes_schema, is_staged };
+            let mode = SchemaMode {
+                changes_schema: self.options.changes_schema,
+                is_staged,
+                is_upgrading: catalog.is_upgrading(),
+            };
             if let Some(table) = self
                 .tables
                 .get_mut(&relation.id)
@@ -419,10 +423,12 @@ impl CdcReader {
         {
             let stored = stored::<SnapshotCount>(durable, &state_note(*id))?;
             if stored.is_some_and(|stored| stored.generation == table.state.generation) {
-                self.outbox
-                    .push(table.envelope(), &CdcPacket { bytes: Vec::new(), rows: 0 })
-                    .await?;
-                (table.state.phase, table.is_dirty) = (SnapshotPhase::Streaming, true);
+                let Some(bytes) = table.sweep_packet() else {
+                    table.restart();
+                    continue;
+                };
+                self.outbox.push(table.envelope(), &CdcPacket { bytes, rows: 0 }).await?;
+                table.finish_sweep();
             }
         }
         self.outbox.end_transaction();

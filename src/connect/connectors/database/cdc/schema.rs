@@ -8,6 +8,7 @@ use super::contract::{CdcPacket, SourceColumn, UpstreamTable};
 use super::events::ImageKind;
 use super::migration::ColumnChange;
 use super::spool::PacketLayout;
+use super::upstream::PartitionRange;
 use crate::connectors::database::mongodb::documents;
 use eddyline_formats::changes::for_each_record;
 use eddyline_protocol::cdc::INCLUDE_TIMESTAMP;
@@ -18,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// More appear only when a text column has become an enum, which is a rewrite.
 const MAX_UNKNOWN_LABELS: usize = 1000;
+pub(super) const REWRITE: &str = "a rewrite, or the removal of a partition";
 
 /// One of our columns, and the upstream column that fills it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,8 +35,8 @@ pub(super) struct ColumnBinding {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RowImpact {
     None,
-    /// These partitions have brought rows.
-    Attached(Vec<String>),
+    /// These partitions have brought rows, and the rows in these ranges may be gone.
+    Partitions(Vec<String>, Vec<PartitionRange>),
     /// Rows may have changed outside the log, for this reason.
     Changed(&'static str),
     /// The log cannot be applied until a new snapshot begins.
@@ -315,6 +317,13 @@ impl TrackedSchema {
         if old.key_numbers() != new.key_numbers() || old.children != new.children {
             return RowImpact::Ambiguous;
         }
+        let is_intact = |oid: &String| {
+            let versions = old.parts.get(oid).zip(new.parts.get(oid));
+            versions.is_some_and(|(old, new)| old.version == new.version)
+        };
+        let changed = old.parts.iter().filter(|(oid, _)| !is_intact(oid));
+        let ranges: Option<Vec<_>> = changed.map(|(_, part)| part.range.clone()).collect();
+        let ranges = ranges.filter(|ranges| ranges.is_empty() || ranges.len() < old.parts.len());
         let reasons = [
             (
                 kept().any(|(old, new)| {
@@ -330,23 +339,18 @@ impl TrackedSchema {
                 "a change of a type",
             ),
             (self.unknown_labels.iter().any(is_label_gone), "a change of a type"),
-            (
-                old.parts.iter().any(|(oid, old)| {
-                    new.parts.get(oid).is_none_or(|new| new.version != old.version)
-                }),
-                "a rewrite, or the removal of a partition",
-            ),
+            (ranges.is_none(), REWRITE),
             (old.version != new.version, "a change of the table's name, owner or key"),
         ];
-        let attached =
-            new.parts.iter().filter(|(oid, part)| !part.is_logged && !old.parts.contains_key(*oid));
-        match (
-            reasons.into_iter().find(|(holds, _)| *holds),
-            Vec::from_iter(attached.map(|(oid, _)| oid.clone())),
-        ) {
-            (Some((_, reason)), _) => RowImpact::Changed(reason),
-            (None, attached) if attached.is_empty() => RowImpact::None,
-            (None, attached) => RowImpact::Attached(attached),
+        if let Some((_, reason)) = reasons.into_iter().find(|(holds, _)| *holds) {
+            return RowImpact::Changed(reason);
+        }
+        let unread = new.parts.iter().filter(|(oid, part)| {
+            !is_intact(oid) && (!part.is_logged || old.parts.contains_key(*oid))
+        });
+        match (Vec::from_iter(unread.map(|(oid, _)| oid.clone())), ranges.unwrap_or_default()) {
+            (parts, ranges) if parts.is_empty() && ranges.is_empty() => RowImpact::None,
+            (parts, ranges) => RowImpact::Partitions(parts, ranges),
         }
     }
 

@@ -121,7 +121,11 @@ impl CdcTable {
             .schema
             .captured()
             .ok_or_else(|| Error::internal("a table is copied without its definition"))?;
-        Ok(UpstreamTable { selected_parts: self.state.partitions.clone(), ..captured })
+        Ok(UpstreamTable {
+            selected_parts: self.state.partitions.clone(),
+            selected_ranges: self.state.ranges.clone(),
+            ..captured
+        })
     }
 
     fn fail_chunk(&mut self, error: &Error) {
@@ -400,8 +404,8 @@ impl CdcReader {
             let state = &mut table.state;
             (state.phase, state.follows, state.is_requested) =
                 (SnapshotPhase::Copying(Vec::new()), true, false);
-            if state.partitions.is_empty() {
-                state.generation += 1;
+            state.generation += u64::from(state.deletes_rows());
+            if !state.is_partial() {
                 table.has_rejected = Some(false);
                 self.outbox
                     .push(table.envelope(), &CdcPacket { bytes: header.clone(), rows: 0 })

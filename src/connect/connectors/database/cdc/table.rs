@@ -7,9 +7,11 @@ use super::options::{CdcSourceOptions, CdcTableOptions};
 use super::reader::{state_note, stored};
 use super::schema::{ColumnBinding, TrackedSchema, captured_columns};
 use super::spool::{MAX_MOVED_KEYS, PacketLayout};
+use super::upstream::PartitionRange;
 use crate::connectors::database::TableName;
 use crate::{Offsets, with_hint};
 use eddyline_env::clock;
+use eddyline_formats::changes::range_sweep;
 use eddyline_protocol::cdc::{CdcEnvelope, CdcTablePhase, CdcTableStatus};
 use eddyline_protocol::hold::HoldReason;
 use eddyline_protocol::{ConnectorSpec, Relation};
@@ -59,8 +61,11 @@ pub(super) struct CdcTableState {
     pub schema: TrackedSchema,
     /// Our columns when the catalog was last read.
     pub columns: Vec<String>,
-    /// If there are any, the snapshot reads only these partitions, and deletes nothing.
+    /// If there are any, the snapshot reads only these partitions and `ranges`.
     pub partitions: Vec<String>,
+    /// A partial snapshot deletes rows only within these.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub ranges: Vec<PartitionRange>,
     /// It is stale only until the upstream table is set up for capture again.
     pub may_recover: bool,
     /// An earlier release has captured it, and may have left out rows or missed renamed labels.
@@ -116,6 +121,8 @@ pub(super) struct SchemaMode {
     pub changes_schema: bool,
     /// It belongs to an open transaction, so it cannot be altered.
     pub is_staged: bool,
+    /// Nodes of an earlier release may run its job.
+    pub is_upgrading: bool,
 }
 
 /// What the upstream catalog says of a table, from a [`super::contract::LogPosition::offset`] on.
@@ -127,6 +134,16 @@ pub(super) struct TableDescription {
 }
 
 impl CdcTableState {
+    /// Whether the snapshot reads only some partitions.
+    pub fn is_partial(&self) -> bool {
+        !self.partitions.is_empty() || !self.ranges.is_empty()
+    }
+
+    /// Whether the snapshot deletes rows that it does not find.
+    pub fn deletes_rows(&self) -> bool {
+        self.partitions.is_empty() || !self.ranges.is_empty()
+    }
+
     /// A table's stored state. That of an earlier release gets column numbers.
     pub fn load(offsets: &Offsets, table: &Relation) -> Result<Option<Self>> {
         let Some(mut state) = stored::<Self>(offsets, &state_note(table.id))? else {
@@ -283,6 +300,7 @@ impl CdcTable {
             (self.state.phase, self.state.rows) = (SnapshotPhase::Pending, 0);
             self.state.rereads.clear();
             self.state.partitions.clear();
+            self.state.ranges.clear();
             self.state.schema.blank.clear();
             (self.is_dirty, self.is_described, self.writers, self.next_chunk_at) =
                 (true, false, None, clock::now());
@@ -391,13 +409,25 @@ impl CdcTable {
 
     /// All rows of the snapshot are sent.
     pub fn finish_copy(&mut self) {
-        let is_whole = std::mem::take(&mut self.state.partitions).is_empty() && self.state.copies;
-        self.state.phase = if self.state.generation > 1 && is_whole {
-            SnapshotPhase::Sweeping
+        if self.state.generation > 1 && self.state.deletes_rows() && self.state.copies {
+            (self.state.phase, self.is_dirty) = (SnapshotPhase::Sweeping, true);
         } else {
-            SnapshotPhase::Streaming
-        };
-        self.is_dirty = true;
+            self.finish_sweep();
+        }
+    }
+
+    /// The packet that deletes the rows that the snapshot did not find. `None`: its ranges no longer
+    /// fit the table.
+    pub fn sweep_packet(&self) -> Option<Vec<u8>> {
+        let Some(first) = self.state.ranges.first() else { return Some(Vec::new()) };
+        let bounds = self.state.ranges.iter().map(|of| [of.from.as_deref(), of.to.as_deref()]);
+        Some(range_sweep(self.range_position(first)?, bounds))
+    }
+
+    pub fn finish_sweep(&mut self) {
+        (self.state.phase, self.is_dirty) = (SnapshotPhase::Streaming, true);
+        self.state.partitions.clear();
+        self.state.ranges.clear();
     }
 
     pub fn set_last_error(&mut self, last_error: Option<String>) {
@@ -408,7 +438,7 @@ impl CdcTable {
     /// The current envelope of its packets.
     pub fn envelope(&self) -> CdcEnvelope {
         let is_marking = self.state.generation > 1
-            && self.state.partitions.is_empty()
+            && self.state.deletes_rows()
             && matches!(self.state.phase, SnapshotPhase::Copying(_) | SnapshotPhase::Sweeping);
         let generation = if is_marking || !self.has_key() { self.state.generation } else { 0 };
         CdcEnvelope { table: self.relation.id, generation, is_copying: self.is_copying() }

@@ -71,6 +71,17 @@ impl SourceColumn {
     }
 }
 
+/// The values of a key column that belong to a range partition, as text. `None` is unbounded.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PartitionRange {
+    /// The [`SourceColumn::number`].
+    pub column: u32,
+    /// Inclusive.
+    pub from: Option<String>,
+    /// Exclusive.
+    pub to: Option<String>,
+}
+
 /// A PostgreSQL table that stores rows: the table itself, a partition, or an inheritance child.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StoragePart {
@@ -80,6 +91,9 @@ pub(crate) struct StoragePart {
     pub is_logged: bool,
     /// The transaction that has attached it; `None` if it was ever rewritten.
     pub attached_by: Option<u32>,
+    /// Contains all its rows. Known only for types that are ordered the same here and upstream.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub range: Option<PartitionRange>,
 }
 
 /// The definition of an upstream table.
@@ -117,9 +131,11 @@ pub(crate) struct UpstreamTable {
     /// compared.
     pub layout: String,
     pub estimated_rows: Option<u64>,
-    /// If there are any, a snapshot reads only these parts.
+    /// If there are any, a snapshot reads only these parts and `selected_ranges`.
     #[serde(skip)]
     pub selected_parts: Vec<String>,
+    #[serde(skip)]
+    pub selected_ranges: Vec<PartitionRange>,
 }
 
 impl UpstreamTable {

@@ -1,15 +1,22 @@
 //! Reads MySQL's settings and table definitions, and checks that the binary log records every
 //! change.
 
-use super::{MySqlClient, MySqlSource, binlog, client, values};
+use super::position::file_start;
+use super::{MySqlClient, MySqlSource, binlog, client, statements, values};
 use crate::connectors::database::cdc::contract::{
     CdcAdmin, SourceColumn, UpstreamCatalog, UpstreamTable, not_ready,
 };
 use crate::connectors::database::login::DatabaseDialect::MySql;
 use crate::connectors::database::{TableName, field, first};
 use async_trait::async_trait;
-use eddyline_types::{Error, Result, SqlState};
+use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use futures::StreamExt;
+use std::ops::Range;
+
+/// The position of a binary log's first event.
+const FIRST_EVENT: u64 = 4;
+/// Events that one `SHOW BINLOG EVENTS` lists.
+const EVENT_PAGE: usize = 2000;
 
 /// Server variables, and the values that they must have.
 const SETTINGS: [(&str, &str); 5] = [
@@ -192,6 +199,39 @@ impl UpstreamCatalog for MySqlSource {
     async fn described_offset(&mut self) -> Result<u64> {
         let status = self.log_status().await?;
         Ok(super::offset(first(&status, 0), first(&status, 1).parse().unwrap_or(0)))
+    }
+
+    async fn has_ddl(&mut self, table: &TableName, offsets: Range<u64>) -> Result<bool> {
+        let files = self.client.query("SHOW BINARY LOGS").await?;
+        let mut has_start = false;
+        for file in files.iter().map(|file| field(file, 0)) {
+            let base = super::offset(file, 0);
+            let is_first = base == file_start(offsets.start);
+            has_start |= is_first;
+            if !has_start || base >= offsets.end {
+                continue;
+            }
+            let mut at = if is_first { offsets.start - base } else { FIRST_EVENT };
+            while base + at < offsets.end {
+                let name = file.replace('\'', "''");
+                let sql = format!("SHOW BINLOG EVENTS IN '{name}' FROM {at} LIMIT {EVENT_PAGE}");
+                let events = match self.client.query(&sql).await {
+                    Err(error) if error.kind() == ErrorKind::User => return Ok(true),
+                    events => events?,
+                };
+                let mut queries = events.iter().filter(|row| field(row, 2).starts_with("Query"));
+                if queries.any(|row| statements::may_alter(field(row, 5), table)) {
+                    return Ok(true);
+                }
+                let Some(last) = events.get(EVENT_PAGE - 1) else { break };
+                // The events of a compressed transaction share its position.
+                match field(last, 1).parse() {
+                    Ok(next) if next > at => at = next,
+                    _ => return Ok(true),
+                }
+            }
+        }
+        Ok(!has_start)
     }
 
     async fn tables(&mut self, schema: &str) -> Result<Vec<String>> {

@@ -24,6 +24,11 @@ pub(super) fn offset(file: &str, position: u64) -> u64 {
         | position
 }
 
+/// The offset of the file that contains an offset.
+pub(super) fn file_start(offset: u64) -> u64 {
+    offset >> FILE_BITS << FILE_BITS
+}
+
 /// The set of transactions read so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct GtidPosition {

@@ -210,6 +210,17 @@ impl BinlogStatement {
     }
 }
 
+/// Whether a statement, as `SHOW BINLOG EVENTS` lists it, may change a table's definition. Its
+/// database and character set are taken as unknown.
+pub(super) fn may_alter(listed: &str, table: &TableName) -> bool {
+    let after_use = listed.strip_prefix("use ").and_then(|rest| rest.split_once("; "));
+    let mut dialect = StatementDialect::default();
+    dialect.is_inexact = true;
+    let statement =
+        BinlogStatement::new(after_use.map_or(listed, |(_, text)| text), &table.schema, dialect);
+    statement.effect() == StatementEffect::Unknown && !statement.is_dml() && statement.names(table)
+}
+
 impl LoggedStatement for BinlogStatement {
     fn is_dml(&self) -> bool {
         ["INSERT", "UPDATE", "DELETE", "REPLACE", "LOAD", "WITH", "SELECT", "DO"]

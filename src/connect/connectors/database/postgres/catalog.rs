@@ -6,7 +6,7 @@
 use super::publication::PublicationMembership;
 use super::{PostgresSource, literal};
 use crate::connectors::database::cdc::contract::{
-    SourceColumn, StoragePart, UpstreamCatalog, UpstreamTable, not_ready,
+    PartitionRange, SourceColumn, StoragePart, UpstreamCatalog, UpstreamTable, not_ready,
 };
 use crate::connectors::database::login::DatabaseDialect::Postgres;
 use crate::connectors::database::{TableName, TextRows, field, first};
@@ -48,6 +48,14 @@ const TYPE_VERSIONS: &str = "CASE WHEN a.atttypid >= 16384 THEN (
     SELECT json_agg(version) FROM used JOIN pg_type u ON u.oid = id, LATERAL (
       SELECT e.oid || ' ' || e.xmin FROM pg_enum e WHERE enumtypid = id UNION ALL
       SELECT id || ' ' || string_agg(attisdropped::int::text, '' ORDER BY attnum) FROM pg_attribute WHERE attrelid = u.typrelid HAVING count(*) > 0) versions(version)) END";
+
+/// The column and the bounds of the top-level partition that contains table `c`.
+const PARTITION_RANGE: &str = "SELECT p.partattrs[0], nullif(bound[1], 'MINVALUE'), nullif(bound[2], 'MAXVALUE')
+    FROM pg_partitioned_table p JOIN pg_opclass o ON o.oid = p.partclass[0] JOIN pg_attribute a ON a.attrelid = p.partrelid AND a.attnum = p.partattrs[0]
+      JOIN pg_inherits i ON i.inhparent = p.partrelid JOIN pg_partition_ancestors(c.oid) up ON up.relid = i.inhrelid JOIN pg_class top ON top.oid = up.relid,
+      regexp_match(pg_get_expr(top.relpartbound, 0), '^FOR VALUES FROM [(]''?([^'']*)''?[)] TO [(]''?([^'']*)''?[)]$') bound
+    WHERE p.partstrat = 'r' AND p.partnatts = 1 AND o.opcdefault AND bound IS NOT NULL
+      AND a.atttypid = ANY ('{int2,int4,int8,date,timestamp,timestamptz,uuid}'::regtype[])";
 
 /// Our type for a built-in one, by its name in `pg_type` and its modifier. Anything else is kept as
 /// its text.
@@ -99,14 +107,15 @@ impl PostgresSource {
 
     /// The table itself and its children, or its partitions. Rows of qualified name, replica
     /// identity, persistence, kind, OID, file node, estimated rows, links, whether all its rows are
-    /// in the log, schema, name.
+    /// in the log, schema, name, and the column and bounds of a [`PartitionRange`].
     async fn leaves(&mut self, oid: &str, inherits: bool) -> Result<TextRows> {
         let sql = format!(
             "{} SELECT DISTINCT ON (c.oid) c.oid::regclass, relreplident, relpersistence, relkind, c.oid, relfilenode, reltuples::int8, links,
                     CASE WHEN relfilenode <> c.oid THEN false WHEN is_native THEN true WHEN reltuples > 0 THEN false
                          WHEN c.oid NOT IN (SELECT relation FROM pg_locks WHERE locktype = 'relation' AND mode = 'AccessExclusiveLock')
-                         THEN pg_relation_size(c.oid) = 0 END, nspname, relname
-             FROM tree JOIN pg_class c USING (oid) JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind <> 'p' ORDER BY c.oid, links",
+                         THEN pg_relation_size(c.oid) = 0 END, nspname, relname, r.*
+             FROM tree JOIN pg_class c USING (oid) JOIN pg_namespace n ON n.oid = relnamespace
+             LEFT JOIN LATERAL ({PARTITION_RANGE} AND p.partrelid = {oid}) r ON true WHERE relkind <> 'p' ORDER BY c.oid, links",
             tree(oid, inherits)
         );
         self.client.query(&sql).await
@@ -361,7 +370,12 @@ fn upstream_table(
         children
             .map(|leaf| TableName { schema: field(leaf, 9).into(), name: field(leaf, 10).into() }),
     );
-    let part = |leaf: &[_]| StoragePart {
+    let part = |leaf: &[Option<String>]| StoragePart {
+        range: field(leaf, 11).parse().ok().map(|column| PartitionRange {
+            column,
+            from: leaf[12].clone(),
+            to: leaf[13].clone(),
+        }),
         version: [field(leaf, 5), field(leaf, 7)].concat(),
         is_logged: field(leaf, 8) == "t",
         attached_by: field(leaf, 7)

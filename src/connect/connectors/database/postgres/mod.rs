@@ -85,18 +85,38 @@ impl PostgresSource {
         }
     }
 
-    /// The condition for the rows of some partitions, in a form that lets the server skip the
+    /// The condition for the selected partitions and ranges, in a form that lets the server skip the
     /// others.
-    async fn partition_filter(&mut self, oids: &[String]) -> Result<String> {
-        let oids = oids.join(", ");
-        let sql = format!(
-            "SELECT string_agg(coalesce(pg_get_partition_constraintdef(part), 'true'), ' OR ') \
-             FROM unnest(ARRAY[{oids}]::oid[]) part"
-        );
-        Ok(format!(
-            "({}) AND tableoid = ANY (ARRAY[{oids}]::oid[])",
-            first(&self.client.query(&sql).await?, 0)
-        ))
+    async fn partition_filter(&mut self, table: &UpstreamTable) -> Result<String> {
+        let mut conditions = Vec::new();
+        if !table.selected_parts.is_empty() {
+            let oids = table.selected_parts.join(", ");
+            let sql = format!(
+                "SELECT string_agg(coalesce(pg_get_partition_constraintdef(part), 'true'), ' OR ') \
+                 FROM unnest(ARRAY[{oids}]::oid[]) part"
+            );
+            conditions.push(format!(
+                "({}) AND tableoid = ANY (ARRAY[{oids}]::oid[])",
+                first(&self.client.query(&sql).await?, 0)
+            ));
+        }
+        for range in &table.selected_ranges {
+            let column = table
+                .column(range.column)
+                .ok_or_else(|| Error::internal("a partition's column is not in the key"))?;
+            let name = Postgres.identifier(&column.name);
+            let compare = |operator: &str, bound: &Option<String>| match bound {
+                Some(bound) => format!("{name} {operator} {}", literal(bound)),
+                None => "true".to_owned(),
+            };
+            let (from, to) = (compare(">=", &range.from), compare("<", &range.to));
+            conditions.push(format!("{from} AND {to}"));
+        }
+        Ok(if conditions.is_empty() {
+            "true".into()
+        } else {
+            format!("({})", conditions.join(" OR "))
+        })
     }
 }
 
@@ -187,11 +207,9 @@ impl CdcDatabase for PostgresSource {
             CdcPacket { bytes, rows: 0 }
         };
         let (mut packet, mut last_row) = (empty(), Vec::new());
-        let is_whole = table.selected_parts.is_empty() || matches!(rows, SnapshotRows::Keys(_));
-        let mut filter = if is_whole {
-            "true".to_owned()
-        } else {
-            self.partition_filter(&table.selected_parts).await?
+        let mut filter = match rows {
+            SnapshotRows::Keys(_) => "true".to_owned(),
+            _ => self.partition_filter(table).await?,
         };
         if let Some(oid) = &table.filter {
             let text = self
