@@ -364,6 +364,7 @@ impl<'a> CoreBuilder<'a> {
             session_defaults: config.session_defaults.clone(),
             access: config.access.clone(),
             is_read_only: config.read_only,
+            keeps_past: !config.time_travel_retention.is_zero(),
             ..FrontendLimits::default()
         };
         let parts = FrontendParts {

@@ -39,6 +39,15 @@ impl ObjectEffect {
         }
     }
 
+    /// For a server that keeps superseded rows.
+    pub fn time_travel_notice(&self) -> Option<Notice> {
+        let has_rows = matches!(self.kind, RelationKind::Table | RelationKind::MaterializedView);
+        (has_rows && self.action != ObjectAction::Keep).then(|| {
+            let (kind, name) = (self.kind.name(), &self.name);
+            Notice::notice(format!("{kind} \"{name}\" can no longer be read as of earlier times"))
+        })
+    }
+
     pub fn notice(&self) -> Option<Notice> {
         let object = format!("{} \"{}\"", self.kind.name(), self.name);
         if !self.lost.is_empty() {

@@ -52,3 +52,12 @@ def test_not_null_is_dropped_under_views(server):
     )
     assert server.rows("TABLE known") == [("1", "1")]
     server.expect("SELECT count(*) FROM versions", [("3",)])
+
+
+def test_a_replacement_says_that_it_ends_time_travel(server):
+    view = "CREATE OR REPLACE MATERIALIZED VIEW v AS SELECT n + {} AS n FROM t".format
+    server.run("CREATE TABLE t (n int)", view(1))
+    assert "earlier times" not in server.notices(view(2))
+    server.kill()
+    server.start(EDDYLINE_TIME_TRAVEL_RETENTION="1h")
+    assert '"v" can no longer be read as of earlier times' in server.notices(view(3))

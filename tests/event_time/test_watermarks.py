@@ -360,7 +360,7 @@ def test_a_sink_gets_each_window_once_across_kills(server, broker):
             "ALTER TABLE taps SET (watermark.idle_timeout = 'off', watermark.advance_when_idle = true)",
             "needs a timestamp column and an idle timeout",
         ),
-        ("ALTER TABLE taps SET retention_seconds = 5", "cannot be changed"),
+        ("ALTER TABLE taps SET retention_seconds = 5", "cannot be added"),
         ("ALTER TABLE plain SET (watermark.idle_timeout = 'off')", "has no watermark"),
         (
             f"CREATE TABLE t ({COLUMNS}) APPEND ONLY WITH (watermark.idle = '1 second')",

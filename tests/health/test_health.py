@@ -224,7 +224,7 @@ def test_an_error_is_hidden_from_a_role_that_cannot_read_its_source(tmp_path):
 def test_the_manual_has_every_reason_and_alert():
     page = (ROOT / "docs/health.md").read_text()
     reasons = re.findall(
-        r'"(\w+)", (?:Lagging|Stalled|Failed)',
+        r'"(\w+)", (?:Degraded|Lagging|Stalled|Failed)',
         (ROOT / "src/system/health/reason.rs").read_text(),
     )
     assert set(re.findall(r"^\| `(\w+)` \| [a-z]", page, re.MULTILINE)) == {

@@ -54,6 +54,8 @@ pub struct FrontendLimits {
     pub access: AccessPolicy,
     /// Every transaction is read-only.
     pub is_read_only: bool,
+    /// Superseded rows are kept for time travel.
+    pub keeps_past: bool,
 }
 
 impl Default for FrontendLimits {
@@ -68,6 +70,7 @@ impl Default for FrontendLimits {
             session_defaults: Vec::new(),
             access: AccessPolicy::default(),
             is_read_only: false,
+            keeps_past: false,
         }
     }
 }

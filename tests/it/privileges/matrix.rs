@@ -167,6 +167,9 @@ const CHANGES: &[(&str, &str, Rule)] = &[
     ("Store", "", Internal),
     ("Spend", "", Internal),
     ("Lag", "", Internal),
+    ("SetHolds", "", Internal),
+    ("Handover", "", Internal),
+    ("Rejections", "DISMISS ERRORS OF private.timed", OWNER),
     ("Group", "CREATE RESOURCE GROUP made", Superuser),
     (
         "SetBackfillRateLimit",

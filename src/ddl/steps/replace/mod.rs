@@ -99,7 +99,7 @@ impl DdlRun<'_> {
             self.check_allowed(&plan.effects)?;
             if background::is_requested(self.session, replace) {
                 if self.is_autocommit {
-                    self.notices.extend(plan.effects.iter().filter_map(ObjectEffect::notice));
+                    self.report_effects(&plan.effects);
                     return self.replace_in_background(replace).await;
                 }
                 self.notices.push(Notice::notice(
@@ -114,9 +114,16 @@ impl DdlRun<'_> {
                 self.validate_unique(&self.relation(new)?).await?;
             }
         }
-        self.notices.extend(effects.iter().filter_map(ObjectEffect::notice));
+        self.report_effects(&effects);
         self.session.transaction.effects.extend(effects);
         Ok(())
+    }
+
+    fn report_effects(&mut self, effects: &[ObjectEffect]) {
+        self.notices.extend(effects.iter().filter_map(ObjectEffect::notice));
+        if self.session.frontend.limits().keeps_past {
+            self.notices.extend(effects.iter().filter_map(ObjectEffect::time_travel_notice));
+        }
     }
 
     fn replacement_options(&self) -> ReplacementOptions {
