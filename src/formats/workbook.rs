@@ -26,6 +26,13 @@ fn unreadable(why: impl std::fmt::Display) -> Error {
         .with_hint("Unpack it, or save it as .xlsx without a password.")
 }
 
+fn uncalculated((row, column): (u32, u32)) -> Error {
+    let (row, column) = (row + 1, column + 1);
+    let message = format!("the formula in row {row}, column {column} has no saved result");
+    Error::user(SqlState::DATA_EXCEPTION, message)
+        .with_hint("Open the workbook in a spreadsheet program, and save it.")
+}
+
 /// A number with the 15 digits that Excel shows.
 fn number(value: f64) -> String {
     format!("{value:.14e}").parse().unwrap_or(value).to_string()
@@ -139,8 +146,12 @@ pub fn sheet_as_csv(bytes: &[u8], wanted: Option<&str>, format: &CsvFormat) -> R
     chosen(book.sheets_metadata().to_vec(), wanted, |name| {
         let (mut cells, mut sheet) =
             (book.worksheet_cells_reader(name).map_err(unreadable)?, empty());
-        while let Some(cell) = cells.next_cell().map_err(unreadable)? {
-            sheet.add(cell.get_position(), &cell.get_value().clone().into())?;
+        while let Some(cell) = cells.next_cell_with_formula().map_err(unreadable)? {
+            let value = Data::from(cell.value);
+            if cell.formula.is_some() && value == Data::Empty {
+                return Err(uncalculated(cell.pos));
+            }
+            sheet.add(cell.pos, &value)?;
         }
         sheet.finish()
     })

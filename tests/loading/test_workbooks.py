@@ -89,3 +89,8 @@ def test_what_is_no_whole_workbook_is_refused(server):
         packed.writestr("a.csv", "n\n1\n")
     for content in [archive.getvalue(), xlsx(a=[["n"], [1]])[:-100]]:
         assert "Excel workbook" in upload(server, content)["error"]["message"]
+
+
+def test_a_formula_needs_its_saved_result(server):
+    refused = upload(server, xlsx(orders=[["a", "b"], [1, "=1+1"]]))
+    assert "row 2, column 2 has no saved result" in refused["error"]["message"]

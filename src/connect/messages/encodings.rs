@@ -8,6 +8,7 @@ use crate::options::{OptionReader, invalid};
 use eddyline_formats::convert::TickUnit;
 use eddyline_formats::convert::inferred::INFERRED;
 use eddyline_formats::convert::locale::TextLocale;
+use eddyline_formats::csv::DETECTED_COMMENT;
 use eddyline_formats::csv::{CsvFormat, CsvOptions, CsvWriter};
 use eddyline_formats::decoder::MessageEncoding;
 use eddyline_formats::json::{BinaryMode, DecimalMode, JsonOptions};
@@ -196,11 +197,17 @@ fn csv_files(options: &mut OptionReader<'_>) -> Result<FileEncoding> {
         (options.text("delimiter").is_some(), !has_header(options)?);
     let skip_lines = options.number("skip_lines", 0, 0)? as usize;
     let is_header_stated = options.text("header").or(options.text("without_header")).is_some();
+    let is_inferred = options.flag(INFERRED, false)?;
     let format = CsvFormat {
         skips_initial_space: options.flag("skip_initial_space", false)?,
         skips_empty_rows: options.flag("skip_empty_rows", false)?,
         has_trailing_delimiter: options.flag("trailing_delimiter", false)?,
-        comment: options.text("comment").map(|_| options.character("comment", b'#')).transpose()?,
+        comment: match options.text("comment") {
+            Some(DETECTED_COMMENT) => Some(b'#'),
+            Some(_) => Some(options.character("comment", b'#')?),
+            None => None,
+        },
+        has_short_comments: options.text("comment") == Some(DETECTED_COMMENT),
         ..csv_format(options)?
     };
     Ok(FileEncoding::Csv(CsvOptions {
@@ -209,6 +216,9 @@ fn csv_files(options: &mut OptionReader<'_>) -> Result<FileEncoding> {
         without_header,
         is_header_stated,
         skip_lines,
+        is_inferred,
+        detects_padding: is_inferred && options.text("skip_initial_space").is_none(),
+        detects_empty_rows: is_inferred && options.text("skip_empty_rows").is_none(),
     }))
 }
 

@@ -379,6 +379,11 @@ impl DatumColumn {
     #[inline]
     pub(crate) fn push_number(&mut self, text: &str) -> Result<()> {
         match &self.values {
+            ValueBuffer::Date(_) | ValueBuffer::Time(_) | ValueBuffer::Timestamp(..)
+                if self.is_inferred =>
+            {
+                Err(self.cut(text, "text"))
+            }
             ValueBuffer::Int16(_)
             | ValueBuffer::Int32(_)
             | ValueBuffer::Int64(_)

@@ -38,13 +38,17 @@ pub(crate) fn has_zone(text: &str) -> Option<bool> {
     Some(!["", "am", "pm"].iter().any(|plain| rest.trim_end().eq_ignore_ascii_case(plain)))
 }
 
+fn starts_with_time(text: &str) -> bool {
+    text.trim_start_matches(|c: char| c.is_ascii_digit()).starts_with(':')
+}
+
 fn fraction_digits(number: &str) -> usize {
     number.split_once('.').map_or(0, |(_, fraction)| fraction.trim_end_matches('0').len())
 }
 
 impl DatumColumn {
     #[cold]
-    fn cut(&self, value: &str, wider: &str) -> Error {
+    pub(super) fn cut(&self, value: &str, wider: &str) -> Error {
         let message = format!(
             "the inferred type {} would change the value \"{value}\"",
             sql_types::sql_name(&self.data_type)
@@ -75,7 +79,9 @@ impl DatumColumn {
                 "timestamptz"
             }
             DataType::Date32 if text.contains(':') && has_time() => "timestamp",
-            DataType::Time64(_) if has_zone(text) == Some(true) => "text",
+            DataType::Time64(_) if has_zone(text) == Some(true) || !starts_with_time(text) => {
+                "text"
+            }
             DataType::Date32 | DataType::Timestamp(..)
                 if !text.contains(|c: char| c.is_ascii_digit()) =>
             {
@@ -122,6 +128,13 @@ impl DatumColumn {
                 "timestamp"
             }
             (Datum::Timestamp(..), DataType::Time64(_)) => "text",
+            (
+                Datum::Integer(_) | Datum::Number(_) | Datum::Double(_) | Datum::Decimal(_),
+                DataType::Date32
+                | DataType::Timestamp(..)
+                | DataType::Time64(_)
+                | DataType::Boolean,
+            ) => "text",
             (Datum::Date(_) | Datum::Time(..) | Datum::Timestamp(..) | Datum::Duration(..), _)
                 if of.is_number() =>
             {

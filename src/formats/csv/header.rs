@@ -19,6 +19,12 @@ pub struct CsvOptions {
     pub is_header_stated: bool,
     /// Lines before the header or the first record.
     pub skip_lines: usize,
+    /// Spaces before fields are skipped in a file whose header has them.
+    pub detects_padding: bool,
+    /// Empty rows are skipped in a file whose header has several fields.
+    pub detects_empty_rows: bool,
+    /// The number format may be that of another file.
+    pub is_inferred: bool,
 }
 
 /// The result of header detection.
@@ -68,7 +74,19 @@ impl CsvOptions {
             return CsvStart::Found { decoder: CsvDecoder::new(format, columns), bytes, lines };
         }
         let search = HeaderSearch { head, last, columns, format, has_delimiter };
-        search.header(bytes, lines)
+        let mut start = search.header(bytes, lines);
+        if let CsvStart::Found { decoder, .. } = &mut start
+            && decoder.width > 1
+        {
+            decoder.format.skips_initial_space |= self.detects_padding && decoder.is_padded;
+            decoder.format.skips_empty_rows |= self.detects_empty_rows;
+            let CsvFormat { delimiter, quote, locale, .. } = &mut decoder.format;
+            // Such a file cannot have a decimal comma, so a point is unlikely to group thousands.
+            let is_foreign =
+                locale.decimal == Some(char::from(*delimiter)) && !head.contains(quote);
+            locale.thousands.take_if(|of| self.is_inferred && is_foreign && *of == '.');
+        }
+        start
     }
 }
 

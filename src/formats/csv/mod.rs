@@ -21,6 +21,9 @@ use eddyline_types::{Error, Result, SqlState};
 /// Delimiters that are tried where none is given.
 const DELIMITERS: [u8; 4] = *b",;\t|";
 
+/// The option `comment` for lines that begin with `#` and are too short to be records.
+pub const DETECTED_COMMENT: &str = "auto";
+
 /// A CSV dialect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CsvFormat {
@@ -40,6 +43,8 @@ pub struct CsvFormat {
     pub skips_initial_space: bool,
     /// A line that begins with this is no record.
     pub comment: Option<u8>,
+    /// Only if it has too few fields for one.
+    pub has_short_comments: bool,
     /// A record may have an empty field after its last.
     pub has_trailing_delimiter: bool,
 }
@@ -55,6 +60,7 @@ impl Default for CsvFormat {
             skips_empty_rows: false,
             skips_initial_space: false,
             comment: None,
+            has_short_comments: false,
             has_trailing_delimiter: false,
         }
     }
@@ -87,6 +93,8 @@ pub struct CsvDecoder {
     /// Columns with the positions of their fields.
     mapping: Vec<(usize, usize)>,
     header: Vec<String>,
+    /// A space follows each delimiter of the header.
+    is_padded: bool,
     /// Fields that a record must have.
     width: usize,
     unescaped: Vec<u8>,
@@ -104,6 +112,7 @@ impl CsvDecoder {
             width: mapping.len(),
             mapping,
             header: vec![],
+            is_padded: false,
             unescaped: vec![],
         }
     }
@@ -119,7 +128,14 @@ impl CsvDecoder {
     }
 
     fn is_comment(&self, text: &[u8]) -> bool {
-        self.format.comment.is_some() && text.first() == self.format.comment.as_ref()
+        let CsvFormat { comment, delimiter, newline, has_short_comments, .. } = self.format;
+        let is_record = || {
+            let line = &text[..memchr::memchr(newline, text).unwrap_or(text.len())];
+            self.width > 1 && memchr::memchr_iter(delimiter, line).count() + 1 >= self.width
+        };
+        comment.is_some()
+            && text.first() == comment.as_ref()
+            && !(has_short_comments && is_record())
     }
 
     /// Finds the record at the start of `text`. `last`: nothing follows, so the text's end is the
@@ -229,6 +245,7 @@ impl CsvDecoder {
     fn take_header(&mut self, text: &[u8], columns: &[Option<String>]) {
         let is_padding = |c: char| c.is_whitespace() || c == '\u{feff}';
         self.width = self.fields.len();
+        self.is_padded = (1..self.width).all(|at| self.value(text, at).starts_with(b" "));
         self.header = (0..self.width)
             .map(|at| {
                 String::from_utf8_lossy(self.value(text, at)).trim_matches(is_padding).to_owned()

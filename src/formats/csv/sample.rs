@@ -1,7 +1,7 @@
 //! Reads the start of a CSV file whose columns are unknown.
 
 use super::header::TITLE_LINES;
-use super::{CsvDecoder, CsvFormat, CsvOptions, CsvSplit, CsvStart, DELIMITERS};
+use super::{CsvDecoder, CsvFormat, CsvOptions, CsvSplit, CsvStart, DELIMITERS, DETECTED_COMMENT};
 use crate::convert::{column_name, shown};
 use crate::infer::SchemaSampler;
 use eddyline_types::{Error, Result, SqlState};
@@ -182,7 +182,7 @@ impl SchemaSampler {
             widths.into_iter().filter(|((_, width), _)| *width > 1).max()?;
         let is_short = |line: &&[u8]| line.split(|byte| *byte == delimiter).count() < width;
         marked.iter().all(is_short).then(|| {
-            self.options.insert("comment", "#".to_owned());
+            self.options.insert("comment", DETECTED_COMMENT.to_owned());
             b'#'
         })
     }
@@ -307,6 +307,7 @@ impl SchemaSampler {
             without_header: true,
             is_header_stated: true,
             skip_lines: 0,
+            ..CsvOptions::default()
         };
         self.add_csv(message, true, &options)?;
         self.options.clear();
