@@ -106,6 +106,16 @@ impl Catalog {
         upstream.iter().filter_map(describe).chain(lags.collect::<BTreeSet<_>>()).collect()
     }
 
+    /// A reader of a relation, direct or not, whose results depend on when rows arrived.
+    pub fn arrival_dependent(&self, id: ObjectId) -> Option<&Relation> {
+        let depends = |id: &ObjectId| {
+            self.jobs.get(&(*id).into()).is_some_and(|job| job.graph.depends_on_arrival())
+        };
+        self.relations
+            .get(&self.with_dependents([id]).into_iter().find(depends)?)
+            .map(AsRef::as_ref)
+    }
+
     /// Whether a relation's job takes a column from a table.
     pub fn runs_over(&self, reader: ObjectId, table: ObjectId, position: usize) -> bool {
         let Some(graph) = self.jobs.get(&reader.into()).map(|job| &job.graph) else { return false };

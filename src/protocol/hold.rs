@@ -106,6 +106,11 @@ impl FragmentGraph {
         points
     }
 
+    /// Whether its results depend on when a row arrived, so that a repeated row changes them.
+    pub fn depends_on_arrival(&self) -> bool {
+        self.hold_points().iter().any(|point| point.table.is_some())
+    }
+
     /// Whether each row of its output follows from one row of an input.
     fn is_row_wise(&self) -> bool {
         let is_plain = |head: &FragmentHead| {

@@ -121,3 +121,32 @@ def test_a_target_that_was_outgrown_stops_its_sink(database, server):
         lambda causes: 'would round a value of column "v"' in causes,
     )
     assert database.rows("SELECT v FROM target") == [("1.00",)]
+
+
+@pytest.mark.parametrize("change", ["ADD n INT DEFAULT 5", "DROP junk", "widen"])
+def test_rows_without_a_key_are_not_silently_repriced(database, server, change):
+    database.run(
+        "CREATE TABLE prices (id INT PRIMARY KEY, price INT)",
+        "CREATE TABLE t (item INT, junk INT)",
+        *(["ALTER TABLE t REPLICA IDENTITY FULL"] if is_postgres(database) else []),
+        "INSERT INTO prices VALUES (1, 10)",
+        "INSERT INTO t VALUES (1, 1)",
+    )
+    server.run(database.source())
+    server.capture("prices")
+    server.capture("t")
+    server.run(
+        """CREATE MATERIALIZED VIEW priced AS SELECT price
+        FROM t JOIN prices FOR SYSTEM_TIME AS OF PROCTIME() ON item = id"""
+    )
+    database.run("UPDATE prices SET price = 20")
+    server.follows(database, "SELECT * FROM prices")
+    is_widening = change == "widen"
+    database.run(
+        retype(database, "junk", "BIGINT") if is_widening else f"ALTER TABLE t {change}"
+    )
+    server.status("t", "stale", "has no key")
+    assert server.rows("TABLE priced") == [("10",)]
+    server.run("ALTER TABLE t RESNAPSHOT")
+    server.follows(database, "SELECT * FROM t")
+    server.status("t", "streaming")

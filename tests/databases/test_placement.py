@@ -131,10 +131,10 @@ def test_a_migration_waits_for_the_deletes_of_a_sink_on_any_node(postgres, serve
         if table == TABLES[-1]:
             server.run("FLUSH")
             server.restart()
-        postgres.run(f"ALTER TABLE {table} ALTER v TYPE BIGINT")
+        postgres.run(f"ALTER TABLE {table} ALTER v TYPE TEXT")
         server.status(table, "snapshot", "must first deliver")
         server.run(f"ALTER SINK {table}_sink RESUME")
-        server.expect(f"SELECT pg_typeof(v) FROM {table}", [("bigint",)])
+        server.expect(f"SELECT pg_typeof(v) FROM {table}", [("text",)])
         until(lambda table=table: postgres.rows(f"TABLE {table}_target"), [("2", "2")])
 
 

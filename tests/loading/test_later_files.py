@@ -218,3 +218,86 @@ def test_a_doubtful_header_is_refused_with_the_option_that_settles_it(server):
 def test_the_shell_includes_a_script_with_a_byte_order_mark(server, tmp_path):
     (tmp_path / "a.sql").write_text("SELECT 6 * 7;", encoding="utf-8-sig")
     assert "42" in cli(server.url, "sql", "-c", f"\\i {tmp_path}/a.sql")
+
+
+def test_padding_and_empty_rows_of_a_later_file_are_detected(server, folder):
+    save(folder, "1.csv", "id,name\n1,Ada\n")
+    watch(server, folder)
+    save(folder, "2.csv", 'id, name\n2, Bo\n,\n3, "Lee, Ann"\n')
+    save(folder, "3.csv", "id,name\n4, Cy\n")
+    server.expect(
+        "SELECT name FROM t ORDER BY id", [("Ada",), ("Bo",), ("Lee, Ann",), (" Cy",)]
+    )
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        ("id;v\n1;1.234,50\n", "id,v\n2,2.125\n"),
+        ("id,v\n1,10:00\n", "id,v\n2,2024-01-14 10:00\n"),
+        ('{"v": "2024-01-14"}\n', '{"v": 2024}\n'),
+    ],
+    ids=["separators", "time", "json_number"],
+)
+def test_a_doubtful_later_value_is_rejected(server, folder, first, second):
+    extension = "json" if first.startswith("{") else "csv"
+    save(folder, f"1.{extension}", first)
+    watch(server, folder)
+    save(folder, f"2.{extension}", second)
+    rejects(server, 1)
+    assert server.rows("SELECT count(*) FROM t") == [("1",)]
+
+
+def test_a_detected_comment_hides_no_row(server, folder):
+    save(folder, "1.csv", "# exported\nid,n\nA1,1\n# a note\nA2,2\n")
+    watch(server, folder)
+    save(folder, "2.csv", "id,n\n#1001,3\n# a note\n")
+    server.expect("SELECT id FROM t ORDER BY n", [("A1",), ("A2",), ("#1001",)])
+
+
+@pytest.mark.parametrize(
+    ("key", "reader", "doubt"),
+    [
+        (1, "SELECT 1", "may be newer"),
+        (
+            2,
+            "CREATE MATERIALIZED VIEW h AS SELECT id FROM history(t)",
+            '"h" has gone on',
+        ),
+        (2, "SELECT 1", None),
+    ],
+    ids=["same_key", "history", "in_order"],
+)
+def test_a_replay_out_of_order_stays_degraded(server, folder, key, reader, doubt):
+    save(folder, "1.csv", f"id,v\n{key},12.5\n1,99\n")
+    server.run(
+        f"""CREATE TABLE t (id int PRIMARY KEY, v int) WITH (connector = 'file', path = '{folder}/', {FAST})
+        FORMAT PLAIN ENCODE CSV""",
+        reader,
+    )
+    rejects(server, 1)
+    server.run("ALTER TABLE t ALTER v TYPE numeric")
+    notices = server.notices("REPLAY ERRORS OF t")
+    assert doubt in notices if doubt else notices == ""
+    rejects(server, 1 if doubt else 0)
+    server.run("DISMISS ERRORS OF t")
+    rejects(server, 0)
+
+
+def test_a_record_is_not_replayed_under_another_header(server, folder):
+    save(folder, "1.csv", "id,net,tax\n1,1,1\n")
+    watch(server, folder)
+    save(folder, "2.csv", "id,net,tax\n2,12.5,3\n")
+    rejects(server, 1)
+    save(folder, "2.csv", "id,tax,net\n2,3,12.5\n3,1,1\n")
+    rejects(server, 2)
+    server.run("ALTER TABLE t ALTER net TYPE numeric, ALTER tax TYPE numeric")
+    assert "files were rewritten" in server.notices("REPLAY ERRORS OF t")
+    assert server.rows("SELECT id FROM t") == [("1",)]
+
+
+def test_apply_says_that_loaded_rows_are_not_read_again(server, folder):
+    table = f"CREATE TABLE t ({{}}) WITH (connector = ''file'', path = ''{folder}/'') FORMAT PLAIN ENCODE CSV"
+    server.run(f"APPLY FILES ('a.sql' = '{table.format('id int')}')")
+    [row] = server.rows(f"APPLY FILES ('a.sql' = '{table.format('id int, x int')}')")
+    assert "the rows that it has are not read again" in row

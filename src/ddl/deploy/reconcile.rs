@@ -255,9 +255,14 @@ impl<'a> Reconciliation<'a> {
             variables.set("timezone", "UTC")?;
         }
         let lost = Vec::from_iter(step.loses.map(LostState::Migrated));
-        self.execute(PlanRow { lost, ..PlanRow::new(step.action, &object.definition, &step.sql) })
-            .await
-            .map_err(|error| object.origin.located(error))
+        let reason = step.caveat.unwrap_or_default().to_owned();
+        self.execute(PlanRow {
+            lost,
+            reason,
+            ..PlanRow::new(step.action, &object.definition, &step.sql)
+        })
+        .await
+        .map_err(|error| object.origin.located(error))
     }
 
     async fn run_as_written(&mut self, scoped: &ScopedStatement, row: PlanRow) -> Result<()> {

@@ -278,15 +278,24 @@ fn replay(
     // A source's errors are recorded by the jobs that read it.
     let mut jobs = vec![from.id.to_string()];
     jobs.extend(binder.context.catalog.dependents(from.id).map(|r| r.id.to_string()));
+    let (is_own, is_filtered) = (into.id == from.id, condition.is_some());
+    let jobs = jobs.join(", ");
+    let is_outdated = match is_own && spec.encode.eq_ignore_ascii_case("csv") {
+        true => format!(
+            "source_position::jsonb ->> 'file' IN (SELECT source_position::jsonb ->> 'file' FROM eddy_catalog.errors \
+             WHERE kind = 'source' AND sqlstate = '{}' AND job IN ({jobs}))",
+            SqlState::DATA_EXCEPTION.0
+        ),
+        false => "false".to_owned(),
+    };
     let text = format!(
-        "SELECT payload, source_position::text, array_agg(epoch) FROM eddy_catalog.errors \
-         WHERE kind = 'decode' AND payload IS NOT NULL AND job IN ({}) AND ({}) \
+        "SELECT payload, source_position::text, array_agg(epoch), bool_or(is_outdated) \
+         FROM (SELECT *, {is_outdated} AS is_outdated FROM eddy_catalog.errors) AS errors \
+         WHERE kind = 'decode' AND payload IS NOT NULL AND job IN ({jobs}) AND ({}) \
          GROUP BY 1, 2 ORDER BY min(epoch), length(source_position::text), 2",
-        jobs.join(", "),
         condition.unwrap_or("true")
     );
     let errors = Box::new(bind_text(binder, &text)?);
-    let (is_own, is_filtered) = (into.id == from.id, condition.is_some());
     let into = format!("{}.{}", quoted(&into.schema_name), quoted(&into.name));
     Ok(BoundStatement::Replay {
         errors,

@@ -50,10 +50,12 @@ pub struct MigrationStep {
     pub sql: String,
     /// What it may destroy.
     pub loses: Option<&'static str>,
+    /// How its result differs from that of the files on an empty database.
+    pub caveat: Option<&'static str>,
 }
 
 fn step(action: &'static str, sql: String) -> MigrationStep {
-    MigrationStep { phase: MigrationPhase::Define, action, sql, loses: None }
+    MigrationStep { phase: MigrationPhase::Define, action, sql, loses: None, caveat: None }
 }
 
 /// Whether a conversion keeps each value or fails.
@@ -89,6 +91,7 @@ impl ObjectDefinition {
             phase,
             action,
             loses: None,
+            caveat: None,
             sql: format!("ALTER {} {clause}", self.reference()),
         }
     }
@@ -190,7 +193,7 @@ impl ObjectDefinition {
                     MigrationPhase::Define,
                 );
                 let mut steps = [
-                    self.column_changes(old)?,
+                    self.with_caveats(self.column_changes(old)?),
                     constraints,
                     self.option_changes(old, is_alterable)?,
                 ]
@@ -248,6 +251,16 @@ impl ObjectDefinition {
         };
         let lateness = lateness.filter(|_| steps.iter().all(|step| step.action != "replace"));
         Ok([self.links(old), steps, Vec::from_iter(lateness)].concat())
+    }
+
+    /// A connector's table keeps its rows when its columns change.
+    fn with_caveats(&self, mut steps: Vec<MigrationStep>) -> Vec<MigrationStep> {
+        let table = self.relation.as_ref().filter(|table| table.cdc_source().is_none());
+        let has_connector = table.is_some_and(|table| table.spec().is_some());
+        for step in steps.iter_mut().filter(|step| step.phase == MigrationPhase::Define) {
+            step.caveat = has_connector.then_some("the rows that it has are not read again");
+        }
+        steps
     }
 
     fn has_watermark_column_of(&self, old: &ObjectDefinition) -> bool {
@@ -448,7 +461,12 @@ impl ObjectDefinition {
         }
         let clauses =
             (!set.is_empty()).then(|| format!("SET ({})", set.join(", "))).into_iter().chain(reset);
-        Ok(clauses.map(|clause| self.alter(MigrationPhase::Define, &clause)).collect())
+        let retention = |of: &ObjectDefinition| of.relation.as_ref()?.time.retention_seconds;
+        let loses = (retention(self).zip(retention(old)).is_some_and(|(new, old)| new < old))
+            .then_some("the rows beyond its new retention");
+        let alter =
+            |clause: String| MigrationStep { loses, ..self.alter(MigrationPhase::Define, &clause) };
+        Ok(clauses.map(alter).collect())
     }
 }
 

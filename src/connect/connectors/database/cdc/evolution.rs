@@ -205,10 +205,10 @@ impl CdcTable {
         if !is_automatic {
             self.state.schema.unbind_displaced(&self.relation);
         }
-        match self.state.schema.bind(&self.relation) && self.state.follows {
-            true if self.has_key() => self.copy_again("a column was added"),
-            true => self.suspend("a column was added"),
-            false => {}
+        match self.state.schema.bind(&self.relation) {
+            true if !self.has_key() => self.replace_rows("a column was added"),
+            true if self.state.follows => self.copy_again("a column was added"),
+            _ => {}
         }
         if self.state.schema.is_schemaless() {
             return;
@@ -219,7 +219,7 @@ impl CdcTable {
         }
         let rewrite = self.state.schema.rewrite(&self.relation);
         if rewrite.is_some() {
-            self.suspend(SCHEMA_CHANGE);
+            self.replace_rows(SCHEMA_CHANGE);
         }
         if self.is_stale() || !self.state.follows && !self.is_described {
             return;
@@ -249,7 +249,7 @@ impl CdcTable {
     fn decline(&mut self, kind: &MigrationKind) {
         match self.state.schema.decline(kind) {
             true if self.has_key() => self.copy_again("a column was dropped"),
-            true => self.suspend("a column was dropped"),
+            true => self.replace_rows("a column was dropped"),
             false => {}
         }
     }

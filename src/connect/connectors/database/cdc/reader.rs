@@ -334,6 +334,9 @@ impl CdcReader {
                 changes_schema: self.options.changes_schema,
                 is_staged,
                 is_upgrading: catalog.is_upgrading(),
+                needs_identities: !relation.has_primary_key()
+                    && !relation.append_only
+                    && catalog.arrival_dependent(relation.id).is_some(),
             };
             if let Some(table) = self
                 .tables

@@ -123,6 +123,8 @@ pub(super) struct SchemaMode {
     pub is_staged: bool,
     /// Nodes of an earlier release may run its job.
     pub is_upgrading: bool,
+    /// It has no key, and a temporal join or a history would notice that a row is replaced.
+    pub needs_identities: bool,
 }
 
 /// What the upstream catalog says of a table, from a [`super::contract::LogPosition::offset`] on.
@@ -287,7 +289,7 @@ impl CdcTable {
         if !self.has_key()
             && (!has_same_identities || self.state.schema.bindings.iter().any(is_dropped))
         {
-            self.suspend(SCHEMA_CHANGE);
+            self.replace_rows(SCHEMA_CHANGE);
         }
         self.state.columns = columns;
         self.plan();
@@ -326,6 +328,23 @@ impl CdcTable {
             self.copy_again(reason);
             self.state.follows = false;
         }
+    }
+
+    /// Like [`CdcTable::suspend`], after a change that gives rows without a key new identities.
+    pub fn replace_rows(&mut self, reason: &str) {
+        let has_rows = self.state.generation > 0 && !self.state.is_requested;
+        if !self.mode.needs_identities || !has_rows || self.is_stale() {
+            return self.suspend(reason);
+        }
+        let message = format!(
+            "table {} has no key, so after {reason} its temporal joins and histories would take its rows as new",
+            self.name
+        );
+        self.make_stale(
+            &Error::unavailable(message)
+                .with_hint("ALTER TABLE ... RESNAPSHOT accepts that.")
+                .with_cause(ErrorCause::NeedsResnapshot),
+        );
     }
 
     /// Handles the loss of the snapshot connection. A scan without a key cannot resume.
