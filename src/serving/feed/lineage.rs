@@ -89,6 +89,14 @@ impl FeedLineage {
         self.gap_around(self.current.epoch()).map_or(self.current.epoch(), |gap| gap.start)
     }
 
+    /// The rows that a feed starts with: those before an open gap, if they are retained.
+    pub fn snapshot(&self) -> RelationReader {
+        let newest = self.newest();
+        let is_retained = self.first_epoch() <= newest
+            && self.predecessors.iter().all(|(_, swap)| *swap <= newest);
+        if is_retained { self.reader_at(newest) } else { self.current.clone() }
+    }
+
     /// The relation that had the rows at an epoch.
     fn reader_at(&self, epoch: Epoch) -> RelationReader {
         let old = self.predecessors.iter().rev().find(|(_, swap)| *swap > epoch);

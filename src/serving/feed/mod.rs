@@ -109,7 +109,10 @@ impl FeedRegistry {
         }
         let updates = tail.watch();
         let lineage = tail.lineage()?;
-        let reader = lineage.current.clone();
+        let reader = match from {
+            FeedStart::Snapshot => lineage.snapshot(),
+            _ => lineage.current.clone(),
+        };
         let first = lineage.first_epoch();
         if let FeedStart::After(epoch) = from
             && self.view.catalog().is_abandoned(reader.desc().id, epoch)
