@@ -152,6 +152,18 @@ impl Catalog {
         })
     }
 
+    /// Describes a column of a captured table that a relation's job reads, and that the source has
+    /// dropped.
+    pub fn dropped_column(&self, reader: &Relation) -> Option<String> {
+        reader.depends_on.iter().find_map(|id| {
+            let RelationFault::MissingColumns(missing) = self.faults.get(id)? else { return None };
+            let at = missing.iter().find(|at| self.runs_over(reader.id, *id, **at))?;
+            let table = self.relations.get(id)?;
+            let name = &table.columns.get(*at)?.name;
+            Some(format!("column \"{name}\" of table \"{}\" is NULL", table.name))
+        })
+    }
+
     /// An index stands for its view.
     fn describe_lag(&self, id: ObjectId) -> Option<String> {
         let as_of_ms = self.lag_of(id.into())?.as_of_ms;

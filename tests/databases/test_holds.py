@@ -150,3 +150,21 @@ def test_rows_without_a_key_are_not_silently_repriced(database, server, change):
     server.run("ALTER TABLE t RESNAPSHOT")
     server.follows(database, "SELECT * FROM t")
     server.status("t", "streaming")
+
+
+def test_a_view_of_a_dropped_column_is_degraded(postgres, server):
+    postgres.run("CREATE TABLE t (id INT PRIMARY KEY, a INT)")
+    server.run(postgres.source())
+    server.capture("t")
+    server.run(
+        "CREATE MATERIALIZED VIEW total AS SELECT sum(a) AS a FROM t",
+        "CREATE MATERIALIZED VIEW above AS SELECT a FROM total",
+        "CREATE MATERIALIZED VIEW ids AS SELECT id FROM t",
+    )
+    postgres.run("ALTER TABLE t DROP a")
+    unwell = "SELECT name, at_fault, reason FROM eddy_catalog.health WHERE status <> 'healthy' ORDER BY 1"
+    server.expect(
+        unwell, [(name, "total", "dropped_column") for name in ("above", "total")]
+    )
+    postgres.run("ALTER TABLE t ADD a INT")
+    server.expect(unwell, [])

@@ -46,7 +46,7 @@ impl HealthFinding {
         }
     }
 
-    fn with_error(self, error: Option<&String>) -> Self {
+    pub(super) fn with_error(self, error: Option<&String>) -> Self {
         HealthFinding { error: error.map(|error| (error.clone(), [self.object].into())), ..self }
     }
 }

@@ -137,21 +137,27 @@ pub fn evaluate(
             health.worst = uncompacted.remove(id).or(health.worst.take());
         }
     }
-    add_rejections(&mut report, catalog, &inputs, now);
+    add_missing_input(&mut report, catalog, &inputs, now);
     report
 }
 
-/// Passes rejected input downstream, beside the delays: neither hides the other.
-fn add_rejections(
+/// Passes missing input downstream, beside the delays: neither hides the other.
+fn add_missing_input(
     report: &mut HealthReport,
     catalog: &Catalog,
     inputs: &BTreeMap<ObjectId, Vec<ObjectId>>,
     now: u64,
 ) {
-    let open = catalog
-        .rejections
-        .iter()
-        .filter_map(|(id, of)| Some((*id, of.count, of.epochs.as_ref()?.start())));
+    let rejected = catalog.rejections.iter().filter_map(|(id, of)| {
+        let since = of.epochs.as_ref()?.start().millis();
+        Some((HealthFinding::new(reason::REJECTED_ROWS, *id, since, now), Some(of.count)))
+    });
+    let dropped =
+        catalog.relations.values().filter(|_| !catalog.faults.is_empty()).filter_map(|reader| {
+            let column = catalog.dropped_column(reader)?;
+            let finding = HealthFinding::new(reason::DROPPED_COLUMN, reader.id, now, now);
+            Some((finding.with_error(Some(&column)), None))
+        });
     let readers = std::cell::LazyCell::new(|| {
         let mut readers: BTreeMap<ObjectId, Vec<ObjectId>> = BTreeMap::new();
         for (reader, inputs) in inputs {
@@ -159,15 +165,13 @@ fn add_rejections(
         }
         readers
     });
-    for (job, count, first) in open {
-        let mut affected = vec![job];
+    for (finding, count) in rejected.chain(dropped) {
+        let (mut affected, mut seen) = (vec![finding.object], BTreeSet::new());
         while let Some(id) = affected.pop() {
-            let Some(health) = report.get_mut(&id) else { continue };
-            if health.rejected.insert(job, count).is_none() {
-                let finding = HealthFinding::new(reason::REJECTED_ROWS, job, first.millis(), now);
-                health.incomplete.get_or_insert(finding);
-                affected.extend(readers.get(&id).into_iter().flatten());
-            }
+            let Some(health) = report.get_mut(&id).filter(|_| seen.insert(id)) else { continue };
+            health.rejected.extend(count.map(|count| (finding.object, count)));
+            health.incomplete.get_or_insert_with(|| finding.clone());
+            affected.extend(readers.get(&id).into_iter().flatten());
         }
     }
 }

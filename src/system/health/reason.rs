@@ -55,6 +55,7 @@ macro_rules! reasons {
 
 reasons! {
     REJECTED_ROWS, "rejected_rows", Degraded, "has rejected input", "Find it in eddy_catalog.errors. Fix the cause and run REPLAY ERRORS, or run DISMISS ERRORS.";
+    DROPPED_COLUMN, "dropped_column", Degraded, "reads a column that its source has dropped", "Replace it with a query without that column, or add the column at the source again.";
     SOURCE_BACKLOG, "source_backlog", Lagging, "has a backlog", "Raise source_rate_limit, or the parallelism of the jobs that read it.";
     SINK_BACKLOG, "sink_backlog", Lagging, "has undelivered changes", "Check the target's response time, and sink_rate_limit.";
     MODEL_SLOW, "model_slow", Lagging, "waits for a model", "Check the endpoint's response time and rate limit.";
