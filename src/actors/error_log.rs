@@ -1,9 +1,10 @@
 //! Error records of one shard: collected while an epoch runs, written to the job's errors table at
 //! its barrier.
 //!
-//! At most `MAX_RECORDS_PER_EPOCH` records are kept per shard and epoch; one extra record counts
-//! the rest. The id is a hash of the shard's operator and of what failed, so equal failures of one
-//! epoch are one record. Late rows are data: each is kept, and they are numbered.
+//! `MAX_RECORDS_PER_EPOCH` records are kept per shard and epoch, and further dead letters up to
+//! [`DEAD_LETTER_BYTES`]; one extra record counts the rest. The id is a hash of the shard's
+//! operator and of what failed, so equal failures of one epoch are one record. Late rows are data:
+//! each is kept, and they are numbered.
 
 use arrow::array::{
     ArrayRef, BinaryBuilder, Int32Array, Int64Array, Int64Builder, RecordBatch, StringBuilder,
@@ -18,6 +19,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3;
 
+/// A change at a producer makes every message a dead letter, and only kept ones can be replayed.
+const DEAD_LETTER_BYTES: usize = 16 << 20;
+
 /// Buffers a shard's error records for the current epoch.
 pub struct ErrorLog {
     job: JobId,
@@ -27,6 +31,7 @@ pub struct ErrorLog {
     records: BTreeMap<(Arc<str>, i64), ErrorRecord>,
     /// Records that were not kept, in this epoch.
     surplus: u64,
+    dead_letter_bytes: usize,
     /// Late and future rows, in this epoch.
     set_aside: usize,
     /// Those that stand for [rejected input](ErrorRecord::is_rejection), since this was last taken.
@@ -44,6 +49,7 @@ impl ErrorLog {
             table,
             records: BTreeMap::new(),
             surplus: 0,
+            dead_letter_bytes: 0,
             set_aside: 0,
             rejected: 0,
             total: 0,
@@ -63,7 +69,14 @@ impl ErrorLog {
             }
             self.total += 1;
             let is_rejection = record.is_rejection();
-            if self.records.len() - self.set_aside >= error_record::MAX_RECORDS_PER_EPOCH {
+            let payload = record.payload.as_ref().filter(|_| is_rejection);
+            self.dead_letter_bytes += payload.map_or(0, |payload| {
+                size_of::<ErrorRecord>() + payload.len() + record.message.len()
+            });
+            let has_room = payload.is_some() && self.dead_letter_bytes <= DEAD_LETTER_BYTES;
+            if self.records.len() - self.set_aside >= error_record::MAX_RECORDS_PER_EPOCH
+                && !has_room
+            {
                 (self.surplus, self.rejected) =
                     (self.surplus + 1, self.rejected + u64::from(is_rejection));
                 continue;
@@ -97,7 +110,7 @@ impl ErrorLog {
             self.records.insert((operator, id), record);
             self.surplus = 0;
         }
-        self.set_aside = 0;
+        (self.set_aside, self.dead_letter_bytes) = (0, 0);
         let records = std::mem::take(&mut self.records);
         let Some(table) = &self.table else { return Ok(None) };
         if records.is_empty() {

@@ -114,3 +114,11 @@ def test_prune_keeps_imported_tables(postgres, server):
     apply(server, project)
     server.expect("SELECT name FROM eddy_catalog.cdc_tables", [("t",)])
     assert apply(server, project, prune=True) == []
+
+
+def test_a_sink_with_another_type_of_key_warns_of_the_old_ones(server, broker):
+    options = f"{broker.options(broker.topic())}, primary_key = 'id'"
+    sink = f"CREATE OR REPLACE SINK s AS SELECT {{}} FROM t WITH ({options}) FORMAT UPSERT ENCODE JSON"
+    server.run("CREATE TABLE t (id int PRIMARY KEY)", sink.format("id"))
+    assert "old ones" not in server.notices(sink.format("id::bigint"))
+    assert "keeps the old ones" in server.notices(sink.format("id::text"))

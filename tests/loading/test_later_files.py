@@ -301,3 +301,34 @@ def test_apply_says_that_loaded_rows_are_not_read_again(server, folder):
     server.run(f"APPLY FILES ('a.sql' = '{table.format('id int')}')")
     [row] = server.rows(f"APPLY FILES ('a.sql' = '{table.format('id int, x int')}')")
     assert "the rows that it has are not read again" in row
+
+
+def test_a_burst_of_dead_letters_is_replayed_whole(server, folder):
+    save(folder, "1.csv", "v\n1\n")
+    watch(server, folder)
+    save(folder, "2.csv", "v\n" + "0.5\n" * 3000)
+    rejects(server, 3000)
+    server.run("ALTER TABLE t ALTER v TYPE numeric", "REPLAY ERRORS OF t")
+    assert server.rows("SELECT sum(v) FROM t") == [("1501.0",)]
+
+
+@pytest.mark.parametrize(
+    ("clauses", "doubt"),
+    [
+        ("INCLUDE OFFSET AS o WITH ({}) FORMAT PLAIN", "INCLUDE columns are NULL"),
+        ("WITH ({}) FORMAT DEBEZIUM", "may have changed or deleted"),
+    ],
+    ids=["include", "changelog"],
+)
+def test_a_replay_says_what_it_cannot_know(server, broker, clauses, doubt):
+    topic, row = broker.topic(), {"id": 1, "v": 5_000_000_000}
+    broker.produce(topic, [json.dumps(row | {"op": "c", "after": row})])
+    options = f"{broker.options(topic)}, scan.startup.mode = 'earliest'"
+    server.run(
+        f"CREATE TABLE t (id int PRIMARY KEY, v int) {clauses.format(options)} ENCODE JSON"
+    )
+    rejects(server, 1)
+    server.run("ALTER TABLE t ALTER v TYPE bigint")
+    assert doubt in server.notices("REPLAY ERRORS OF t")
+    assert "replayed before" in server.notices("REPLAY ERRORS OF t")
+    rejects(server, 1)

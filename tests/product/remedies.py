@@ -20,7 +20,8 @@ def create_again(world, name):
 def widen_and_replay(world, name):
     world.inputs[Files].weight_type = "numeric"
     world.apply()
-    world.run(f"REPLAY ERRORS OF {name}")
+    if "DISMISS ERRORS" in world.server.notices(f"REPLAY ERRORS OF {name}"):
+        world.run(f"DISMISS ERRORS OF {name}")
 
 
 REMEDIES = {

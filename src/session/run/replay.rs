@@ -89,8 +89,18 @@ async fn doubt(
     rows: &RecordBatch,
     cancel: &CancelToken,
 ) -> Result<Option<String>> {
-    if table.time.watermark.is_some() {
-        return Ok(Some("those below the watermark are late".to_owned()));
+    let spec = table.spec();
+    let mut options = spec.iter().flat_map(|spec| spec.options.keys());
+    let known = [
+        (table.time.watermark.is_some(), "those below the watermark are late"),
+        (options.any(|name| name.starts_with("include.")), "their INCLUDE columns are NULL"),
+        (
+            spec.is_some_and(|spec| !matches!(spec.format.as_str(), "" | "plain")),
+            "later messages may have changed or deleted them",
+        ),
+    ];
+    if let Some((_, doubt)) = known.into_iter().find(|(holds, _)| *holds) {
+        return Ok(Some(doubt.to_owned()));
     }
     if let Some(reader) = session.catalog().arrival_dependent(table.id) {
         return Ok(Some(format!("\"{}\" has gone on without them", reader.name)));
@@ -101,9 +111,8 @@ async fn doubt(
 }
 
 fn doubt_warning(doubt: &str) -> Notice {
-    let message = format!(
-        "the rows are replayed out of order: {doubt}; they count as rejected until DISMISS ERRORS"
-    );
+    let message =
+        format!("the rows are replayed, but {doubt}; they count as rejected until DISMISS ERRORS");
     Notice::warning("01000", message)
 }
 
@@ -187,6 +196,12 @@ pub(crate) async fn replay(
         cancel.race(eddyline_connect::replay_records(&spec, &defaults, &records, access)).await;
     let (rows, refused) = redactor.result(decoded)?;
     let mut notices = skipped_notices(&refused, records.len(), outdated);
+    if known.count > 0 && records.is_empty() && outdated == 0 && !replay.is_filtered {
+        notices.push(Notice::notice(format!(
+            "{} rejected records were not kept, or were replayed before; DISMISS ERRORS accepts that",
+            known.count
+        )));
+    }
     let count = rows.num_rows() as u64;
     if count > 0 {
         let doubt = match replay.is_own {

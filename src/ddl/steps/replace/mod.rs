@@ -216,6 +216,7 @@ impl DdlRun<'_> {
         create: &CreateRelation,
         succession: Option<SinkSuccession>,
     ) -> Result<ObjectId> {
+        self.notices.extend(resend::other_keys_warning(&self.session.catalog(), old, create));
         let mut predecessor = None;
         if let Some(succession) = succession {
             predecessor = Some([old.id, succession.stage_view(self.session, self.cancel).await?]);

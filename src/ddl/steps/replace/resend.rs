@@ -13,6 +13,7 @@ use eddyline_protocol::{
 };
 use eddyline_raft_meta::command::NewRelation;
 use eddyline_serving::{CancelToken, QueryRun};
+use eddyline_session::outcome::Notice;
 use eddyline_session::prepared::BindEnvironment;
 use eddyline_session::session::Session;
 use eddyline_session::statement::SessionStatement;
@@ -41,6 +42,23 @@ pub(super) fn has_same_identity(old: &FragmentGraph, new: &FragmentGraph) -> boo
         Vec::from_iter(sink.key.iter().map(|at| sink.spec.columns.get(*at).map(of_column)))
     };
     sink_node(old).map(identity) == sink_node(new).map(identity)
+}
+
+/// The warning for a successor that writes to the same target under other keys.
+pub(super) fn other_keys_warning(
+    catalog: &Catalog,
+    old: &Relation,
+    new: &CreateRelation,
+) -> Option<Notice> {
+    let graph = &catalog.jobs.get(&old.id.into())?.graph;
+    let has_other_keys = !sink_node(graph)?.key.is_empty()
+        && !has_same_identity(graph, new.graph.as_ref()?)
+        && eddyline_connect::has_same_target(old.spec()?, new.relation.spec()?);
+    has_other_keys.then(|| {
+        let message =
+            format!("sink \"{}\" gets other keys, so its target keeps the old ones", old.name);
+        Notice::warning("01000", message)
+    })
 }
 
 /// A running sink whose successor can take over its keys.
