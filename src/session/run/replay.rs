@@ -164,14 +164,8 @@ pub(crate) async fn replay(
         commit::flush(session, cancel).await?;
     }
     let catalog = session.catalog();
-    let known = session
-        .view
-        .stored()
-        .rejections
-        .get(&replay.from.id)
-        .filter(|_| replay.is_own)
-        .cloned()
-        .unwrap_or_default();
+    let known = session.view.stored().rejections.get(&replay.from.id).cloned();
+    let known = known.filter(|_| replay.is_own).unwrap_or_default();
     let is_new = |(_, message): &(UndecodedRecord, RejectedMessage)| {
         message.epochs.iter().any(|at| *at > known.replayed.until)
             && !known.replayed.others.contains(&message.hash)
@@ -214,7 +208,7 @@ pub(crate) async fn replay(
         let is_all = refused.is_empty() && outdated == 0 && !replay.is_filtered;
         let change =
             settlement(replay, &known, done.map(|(_, done)| done), is_all, doubt.is_none());
-        let change = Some(change).filter(|_| replay.is_own && !catalog.is_upgrading());
+        let change = (replay.is_own && !catalog.is_upgrading()).then_some(change);
         write(session, into, rows, change, cancel).await?;
     }
     Ok(StatementOutcome::done(CommandTag::Affected("REPLAY", count)).with_notices(notices))
