@@ -3,8 +3,9 @@
 
 use crate::csv::CsvFormat;
 use crate::transcode::too_large;
-use calamine::{Data, ExcelDateTime, Reader, SheetType, SheetVisible, Xls, Xlsx};
+use calamine::{Data, ExcelDateTime, Reader, SheetType, SheetVisible, Style, Xls, Xlsx};
 use eddyline_types::{Error, Result, SqlState};
+use std::collections::VecDeque;
 use std::io::Cursor;
 
 /// Of the file, which is held in memory.
@@ -36,6 +37,24 @@ fn uncalculated((row, column): (u32, u32)) -> Error {
 /// A number with the 15 digits that Excel shows.
 fn number(value: f64) -> String {
     format!("{value:.14e}").parse().unwrap_or(value).to_string()
+}
+
+/// A number format that pads with zeros, as for postal codes: `00000` or `000-00-0000`.
+fn zero_padding(style: &Style) -> Option<String> {
+    let pattern = style.number_format.as_ref()?.format_code.replace(['\\', '"'], "");
+    let is_plain = pattern.bytes().all(|byte| matches!(byte, b'0' | b'-' | b' '));
+    (is_plain && pattern.starts_with('0') && pattern.trim_end().len() > 1).then_some(pattern)
+}
+
+/// A whole number as such a format shows it. Excess digits go before the first.
+fn padded(value: &Data, pattern: &str) -> Option<Data> {
+    let Data::Float(value) = value else { return None };
+    let mut digits =
+        Some(number(*value)).filter(|text| text.bytes().all(|b| b.is_ascii_digit()))?;
+    let filled = |place: char| if place == '0' { digits.pop().unwrap_or('0') } else { place };
+    let reversed = Vec::from_iter(pattern.chars().rev().map(filled));
+    digits.extend(reversed.iter().rev());
+    Some(Data::String(digits))
 }
 
 fn date_time(value: &ExcelDateTime) -> String {
@@ -143,18 +162,35 @@ pub fn sheet_as_csv(bytes: &[u8], wanted: Option<&str>, format: &CsvFormat) -> R
         return Err(too_large(MAX_UNPACKED_BYTES));
     }
     let mut book = Xlsx::new(Cursor::new(bytes)).map_err(unreadable)?;
-    chosen(book.sheets_metadata().to_vec(), wanted, |name| {
-        let (mut cells, mut sheet) =
-            (book.worksheet_cells_reader(name).map_err(unreadable)?, empty());
-        while let Some(cell) = cells.next_cell_with_formula().map_err(unreadable)? {
-            let value = Data::from(cell.value);
-            if cell.formula.is_some() && value == Data::Empty {
-                return Err(uncalculated(cell.pos));
-            }
-            sheet.add(cell.pos, &value)?;
+    chosen(book.sheets_metadata().to_vec(), wanted, |name| read_sheet(&mut book, name, empty()))
+}
+
+fn read_sheet(
+    book: &mut Xlsx<Cursor<&[u8]>>,
+    name: &str,
+    mut sheet: SheetText<'_>,
+) -> Result<Vec<u8>> {
+    let mut cells = book.worksheet_cells_reader(name).map_err(unreadable)?;
+    let patterns = Vec::from_iter(cells.styles().iter().map(zero_padding));
+    // A reader gives a cell's formula or its style, so styles take a pass of their own.
+    let mut styled = VecDeque::new();
+    if patterns.iter().any(Option::is_some) {
+        while let Some((row, column, style)) = cells.next_style_id().map_err(unreadable)? {
+            styled.extend(patterns[style].as_deref().map(|pattern| ((row, column), pattern)));
         }
-        sheet.finish()
-    })
+        drop(cells);
+        cells = book.worksheet_cells_reader(name).map_err(unreadable)?;
+    }
+    while let Some(cell) = cells.next_cell_with_formula().map_err(unreadable)? {
+        let value = Data::from(cell.value);
+        if cell.formula.is_some() && value == Data::Empty {
+            return Err(uncalculated(cell.pos));
+        }
+        let style = styled.pop_front_if(|(place, _)| *place == cell.pos);
+        let shown = style.and_then(|(_, pattern)| padded(&value, pattern));
+        sheet.add(cell.pos, shown.as_ref().unwrap_or(&value))?;
+    }
+    sheet.finish()
 }
 
 fn chosen(

@@ -94,3 +94,19 @@ def test_what_is_no_whole_workbook_is_refused(server):
 def test_a_formula_needs_its_saved_result(server):
     refused = upload(server, xlsx(orders=[["a", "b"], [1, "=1+1"]]))
     assert "row 2, column 2 has no saved result" in refused["error"]["message"]
+
+
+def test_a_number_format_keeps_leading_zeros(server):
+    book = openpyxl.Workbook()
+    book.active.append(["zip", "ssn", "n"])
+    for values in [(2134, 12345678, 1), (None, None, 2), (123456, 1, 3)]:
+        book.active.append(values)
+        formats = ["00000", r"000\-00\-0000", "0"]
+        for cell, shown in zip(book.active[book.active.max_row], formats, strict=True):
+            cell.number_format = shown
+    upload(server, saved(book), "codes")
+    assert server.rows("SELECT zip, ssn, n + 1 FROM codes ORDER BY n") == [
+        ("02134", "012-34-5678", "2"),
+        (None, None, "3"),
+        ("123456", "000-00-0001", "4"),
+    ]
