@@ -294,3 +294,15 @@ def test_pg_dump_runs_beside_sources(server):
         server.rows(f"SHOW {what}")
         for what in ["CONNECTIONS", "SECRETS", "INDEXES FROM staff"]
     )
+
+
+def test_the_plan_names_what_keeps_the_results_of_a_replaced_function(server):
+    text = """CREATE FUNCTION rate(n int) RETURNS int LANGUAGE sql IMMUTABLE AS $$ SELECT n * {} $$;
+        CREATE FUNCTION gross(n int) RETURNS int LANGUAGE sql IMMUTABLE AS $$ SELECT rate(n) $$;
+        CREATE TABLE t (n int CHECK (rate(n) < 99), g int AS gross(n))"""
+    server.run(f"APPLY FILES ('a.sql' = '{text.format(2)}')")
+    [row, *_] = server.rows(f"APPLY FILES ('a.sql' = '{text.format(3)}')")
+    assert (
+        "existing rows are not evaluated again for column g of table t, constraint t_n_check on table t"
+        in row
+    )

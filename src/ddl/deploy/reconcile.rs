@@ -15,6 +15,7 @@ use eddyline_session::outcome::Notice;
 use eddyline_session::replacement::{ObjectAction, ObjectEffect, Redefinition};
 use eddyline_session::run::run_text;
 use eddyline_session::session::Session;
+use eddyline_sql::bind::references::evaluated_at_writes;
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -255,7 +256,8 @@ impl<'a> Reconciliation<'a> {
             variables.set("timezone", "UTC")?;
         }
         let lost = Vec::from_iter(step.loses.map(LostState::Migrated));
-        let reason = step.caveat.unwrap_or_default().to_owned();
+        let reason = step.caveat.map(str::to_owned).or_else(|| self.function_caveat(object));
+        let reason = reason.unwrap_or_default();
         self.execute(PlanRow {
             lost,
             reason,
@@ -263,6 +265,16 @@ impl<'a> Reconciliation<'a> {
         })
         .await
         .map_err(|error| object.origin.located(error))
+    }
+
+    /// Rows keep the results of a function that is replaced.
+    fn function_caveat(&self, object: &DesiredObject<'_>) -> Option<String> {
+        let new = object.definition.relation.as_ref().filter(|new| new.function().is_some())?;
+        let catalog = self.session.catalog();
+        let users =
+            evaluated_at_writes(&catalog, catalog.find_any(&new.schema_name, &new.name)?.id);
+        (!users.is_empty())
+            .then(|| format!("existing rows are not evaluated again for {}", users.join(", ")))
     }
 
     async fn run_as_written(&mut self, scoped: &ScopedStatement, row: PlanRow) -> Result<()> {

@@ -11,7 +11,8 @@ use super::{Binder, user_functions};
 use crate::parse::{StatementTree, parse, walk};
 use eddyline_protocol::catalog::DEFAULT_SCHEMA;
 use eddyline_protocol::stored_expr::{ExprSite, Reference, ReferenceKind};
-use eddyline_protocol::{Catalog, Relation, StoredExpr};
+use eddyline_protocol::{Catalog, Relation, RelationKind, StoredExpr};
+use eddyline_types::ObjectId;
 use eddyline_types::identifier::quote_ident;
 use sqlparser::ast::{self, Visitor};
 use sqlparser::tokenizer::Span;
@@ -361,6 +362,23 @@ pub fn users<'c>(catalog: &'c Catalog, objects: &[Arc<Relation>]) -> Vec<(String
         }
     }
     users
+}
+
+/// Describes the generated columns and constraints that call a function, directly or not. Stored
+/// rows keep what its earlier definitions gave.
+pub fn evaluated_at_writes(catalog: &Catalog, function: ObjectId) -> Vec<String> {
+    let callers = catalog.with_dependents([function]);
+    let of_relation = |of: &Arc<Relation>| {
+        let calls = |(site, expr): &(ExprSite<'_>, &StoredExpr)| {
+            matches!(site, ExprSite::Generated(_) | ExprSite::Check(_))
+                && referenced(expr, of, catalog).iter().any(|named| callers.contains(&named.id))
+        };
+        Vec::from_iter(
+            of.expressions().into_iter().filter(calls).map(|(site, _)| described(site, of)),
+        )
+    };
+    let tables = catalog.relations.values().filter(|of| of.kind() == RelationKind::Table);
+    tables.flat_map(of_relation).collect()
 }
 
 fn described(site: ExprSite<'_>, of: &Relation) -> String {
