@@ -332,3 +332,21 @@ def test_a_replay_says_what_it_cannot_know(server, broker, clauses, doubt):
     assert doubt in server.notices("REPLAY ERRORS OF t")
     assert "replayed before" in server.notices("REPLAY ERRORS OF t")
     rejects(server, 1)
+
+
+def test_a_time_gains_the_zone_that_its_connector_assumes(server, folder):
+    save(folder, "1.csv", "at\n2024-02-01 18:30\n")
+    watch(server, folder)
+    server.expect("SELECT count(*) FROM t", [("1",)])
+    server.run("SET timezone = 'Asia/Tokyo'", "ALTER TABLE t ALTER at TYPE timestamptz")
+    save(folder, "2.csv", "at\n2024-02-01 18:30\n")
+    server.expect("SELECT count(*), count(DISTINCT at) FROM t", [("2", "1")])
+
+
+def test_a_view_does_not_dismiss_the_errors_of_its_table(server, folder):
+    save(folder, "1.csv", "v\n1\n")
+    watch(server, folder)
+    server.run("CREATE MATERIALIZED VIEW copied AS TABLE t")
+    save(folder, "2.csv", "v\n0.5\n")
+    rejects(server, 1)
+    assert server.refusal("DISMISS ERRORS OF copied")[0] == "42809"

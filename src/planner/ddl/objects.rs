@@ -20,7 +20,7 @@ use eddyline_sql::redaction::definition;
 use eddyline_sql::statement::{
     AlterConnector, BindContext, BoundStatement, DdlStatement, ReplaySpec,
 };
-use eddyline_types::{Error, Result, SqlState};
+use eddyline_types::{Error, ObjectId, Result, SqlState};
 use sqlparser::ast::ObjectName;
 use std::collections::BTreeMap;
 
@@ -235,7 +235,16 @@ fn dismiss_errors(binder: &Binder<'_>, name: &ObjectName) -> Result<BoundStateme
     let readers =
         catalog.dependents(relation.id).map(|reader| reader.id).filter(|_| !relation.has_job());
     let owned = readers.filter(|id| catalog.owns(user, &PrivilegeObject::Relation(*id)));
-    let jobs = owned.chain([relation.id]).collect();
+    let jobs = Vec::from_iter(owned.chain([relation.id]));
+    let has_rejected = |id: &ObjectId| catalog.rejections.get(id).is_some_and(|of| of.count > 0);
+    let at_fault = catalog.with_inputs(&[relation.id]).into_iter().find(has_rejected);
+    if let Some(input) = at_fault.and_then(|id| catalog.relations.get(&id))
+        && !jobs.iter().any(has_rejected)
+    {
+        let message = format!("\"{}\" has rejected nothing itself", relation.name);
+        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, message)
+            .with_hint(format!("Replay or dismiss the errors of its input \"{}\".", input.name)));
+    }
     change(CatalogChange::Rejections(RejectionChange::Dismiss(jobs)), "DISMISS ERRORS", false)
 }
 

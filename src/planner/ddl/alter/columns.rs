@@ -3,6 +3,7 @@
 use super::{AlterTableBinder, NOW, is_new_column};
 use crate::ddl::{cdc, constraints, create, functions, sequences};
 use arrow::array::{ArrayRef, AsArray, StringArray};
+use arrow::datatypes::DataType;
 use datafusion::common::DFSchema;
 use datafusion::logical_expr::Volatility;
 use eddyline_protocol::ColumnType;
@@ -14,6 +15,7 @@ use eddyline_sql::bind::column_values::evaluate_once;
 use eddyline_sql::bind::dml::{self, numbering};
 use eddyline_sql::parse::{ColumnTree, SequenceColumn, fold, walk_mut};
 use eddyline_sql::statement::{BindContext, DdlStep, ValidationRule};
+use eddyline_types::identifier::quote_ident;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, Ident, VisitorMut};
 use std::ops::ControlFlow;
@@ -432,8 +434,19 @@ impl AlterTableBinder<'_, '_> {
             self.check_has_no_readers(position)?;
         }
         self.check_new_type(position)?;
-        self.conversions.insert(position, using.cloned());
+        self.conversions
+            .insert(position, using.cloned().or_else(|| self.as_connector_reads(position)));
         self.rewrite("changing the type of a column")
+    }
+
+    /// A connector reads a time without a zone as UTC, whatever the zone of the session.
+    fn as_connector_reads(&self, position: usize) -> Option<ast::Expr> {
+        let (old, new) = (self.old.columns.get(position)?, &self.new.columns[position]);
+        let gains_zone =
+            matches!(old.ty.data_type, DataType::Date32 | DataType::Timestamp(_, None))
+                && matches!(new.ty.data_type, DataType::Timestamp(_, Some(_)));
+        self.new.spec().filter(|_| gains_zone && self.new.cdc_source().is_none())?;
+        dml::parse_expr(&format!("{}::timestamp AT TIME ZONE 'UTC'", quote_ident(&old.name))).ok()
     }
 
     fn check_has_no_readers(&self, position: usize) -> Result<()> {
