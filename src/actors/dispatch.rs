@@ -31,6 +31,7 @@ const TARGET_BYTES: usize = 1 << 20;
 pub fn is_connected(dispatch: &Dispatch, from: u32, senders: u32, to: u32, receivers: u32) -> bool {
     match dispatch {
         Dispatch::Hash(_)
+        | Dispatch::HashAs(_)
         | Dispatch::Broadcast
         | Dispatch::Single
         | Dispatch::Addressed
@@ -149,6 +150,9 @@ impl EdgeDispatcher {
                     self.channel_senders.iter_mut().for_each(|o| o.add(truncate.clone()));
                 }
                 Ok(())
+            }
+            Dispatch::HashAs(columns) if self.channel_senders.len() > 1 => {
+                self.scatter(&chunk, &vnode::of_resized(chunk.batch(), columns)?)
             }
             Dispatch::Addressed => {
                 let own = arrow::compute::kernels::cmp::eq(

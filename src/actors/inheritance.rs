@@ -8,7 +8,7 @@ use arrow::array::{
     ArrayRef, AsArray, BinaryArray, BooleanArray, Int32Array, Int64Array, RecordBatch,
     new_null_array,
 };
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{FieldRef, SchemaRef};
 use eddyline_operators::StateRequest;
 use eddyline_operators::hold::HeldRows;
 use eddyline_operators::sink::INHERITED_KEY;
@@ -32,8 +32,9 @@ const RUN_BYTES: usize = 16 << 20;
 /// One shard's part of a job's inherited state.
 pub struct ShardInheritance {
     vnodes: Range<VNode>,
-    /// The old and the new tables of its operators.
-    tables: Vec<[TableDesc; 2]>,
+    /// The old and the new tables of its operators, and the number of
+    /// [resized keys](eddyline_protocol::FragmentGraph::resized_keys) in each new one.
+    tables: Vec<([TableDesc; 2], usize)>,
     /// Its hold points, if the job's columns are widened.
     held: Vec<HeldRows>,
     held_table: Option<TableDesc>,
@@ -64,9 +65,16 @@ fn scan(
         .ahead("inherited-rows", snapshot.scan(table.id, snapshot.committed(table.id), options))
 }
 
-fn widened(columns: &[ArrayRef], schema: &SchemaRef) -> Result<Vec<ArrayRef>> {
-    let pairs = columns.iter().zip(schema.fields());
-    pairs.map(|(column, field)| conversion::cast(column, field.data_type())).collect()
+/// Columns in wider types. The first `resized_keys` fields repeat those that follow them; such
+/// columns of the old rows are left out.
+fn converted(old: &[ArrayRef], fields: &[FieldRef], resized_keys: usize) -> Result<Vec<ArrayRef>> {
+    let (keys, fields) = fields.split_at(resized_keys);
+    let old = &old[old.len().saturating_sub(fields.len())..];
+    let keys =
+        old.iter().zip(keys).map(|(key, to)| conversion::resized_integers(key, to.data_type()));
+    let values =
+        old.iter().zip(fields).map(|(column, to)| conversion::cast(column, to.data_type()));
+    keys.chain(values).collect()
 }
 
 fn vnode_of(key: Option<&[u8]>) -> VNode {
@@ -105,11 +113,15 @@ impl ShardInheritance {
         let continued = connector.into_iter().flatten().zip(ids);
         let continued = continued
             .filter_map(|(old, new)| Some([old.clone(), build.job.graph.table(new)?.clone()]));
+        let with_resized_keys = |tables: [TableDesc; 2]| {
+            let count = build.job.graph.resized_keys(&tables[1]);
+            (tables, count.unwrap_or(0))
+        };
         Ok(Some(Box::new(ShardInheritance {
             offsets: connector.map(|[offsets, _]| offsets.clone()),
             vnodes,
-            tables: tables.chain(continued).collect(),
-            held: if inherited.converted.is_empty() { Vec::new() } else { held()? },
+            tables: tables.chain(continued).map(with_resized_keys).collect(),
+            held: if inherited.converts_held { held()? } else { Vec::new() },
             held_table: build.job.held_table(),
             sink: inherited.sink.clone().zip(sink.map(|node| node.schema.clone())),
         })))
@@ -122,8 +134,8 @@ impl ShardInheritance {
 
     /// Before the operators load their state.
     pub async fn convert(&mut self, ctx: &mut ShardContext) -> Result<(), ShardFailure> {
-        for [old, new] in std::mem::take(&mut self.tables) {
-            self.convert_table(&old, new, ctx).await.map_err(failure)?;
+        for ([old, new], resized_keys) in std::mem::take(&mut self.tables) {
+            self.convert_table(&old, new, resized_keys, ctx).await.map_err(failure)?;
         }
         for rows in std::mem::take(&mut self.held) {
             self.convert_held(rows, ctx).await.map_err(failure)?;
@@ -135,6 +147,7 @@ impl ShardInheritance {
         &self,
         old: &TableDesc,
         new: TableDesc,
+        resized_keys: usize,
         ctx: &mut ShardContext,
     ) -> Result<()> {
         let keeps_vnodes = old.distribution_types() == new.distribution_types();
@@ -144,7 +157,8 @@ impl ShardInheritance {
         loop {
             let next = batches.try_next().await?;
             if let Some(stored) = &next {
-                let mut columns = widened(stored.columns(), &table.desc.schema)?;
+                let values = &stored.columns()[..old.schema.fields().len()];
+                let mut columns = converted(values, table.desc.schema.fields(), resized_keys)?;
                 if table.desc.schema == errors_schema() {
                     let job = Int32Array::from_value(table.desc.job.0 as i32, stored.num_rows());
                     columns[table.desc.schema.index_of("job")?] = Arc::new(job);
@@ -176,7 +190,7 @@ impl ShardInheritance {
         while let Some(stored) = batches.try_next().await? {
             let mut chunks = Vec::new();
             for chunk in HeldRows::decode(&stored, held.point())? {
-                let columns = widened(chunk.batch().columns(), held.schema())?;
+                let columns = converted(chunk.batch().columns(), held.schema().fields(), 0)?;
                 let chunk = chunk.with_columns(held.schema().clone(), columns)?;
                 let vnodes = held.vnodes(&chunk)?;
                 let is_own = vnodes.iter().map(|vnode| Some(self.vnodes.contains(vnode)));
@@ -229,10 +243,7 @@ impl ShardInheritance {
 /// more than the key in a deletion.
 fn inherited_keys(rows: &Chunk, names: &[&String], schema: &SchemaRef) -> Result<Chunk> {
     let count = rows.num_rows();
-    let column = |field: &arrow::datatypes::FieldRef| match names
-        .iter()
-        .position(|name| *name == field.name())
-    {
+    let column = |field: &FieldRef| match names.iter().position(|name| *name == field.name()) {
         Some(at) => conversion::cast_or_null(rows.column(at), field.data_type(), conversion::cast),
         None => Ok(new_null_array(field.data_type(), count)),
     };

@@ -27,26 +27,27 @@ pub struct HeldRows {
     table: StateTable,
     point: i32,
     schema: SchemaRef,
-    /// The columns that decide a row's vnode.
-    distribution: Vec<usize>,
+    /// The columns that decide a row's vnode, with their types in the point's table.
+    distribution: Vec<(usize, DataType)>,
     /// With the number of chunks since, it makes keys unique.
     last_barrier: Epoch,
     chunks: i64,
 }
 
 impl HeldRows {
-    /// `distribution` is that of the point's table. `base` is the epoch that the shard starts from.
+    /// `keyed` is the point's table. `base` is the epoch that the shard starts from.
     pub fn new(
         table: TableDesc,
         point: &HoldPoint,
-        distribution: usize,
+        keyed: Option<&TableDesc>,
         base: Epoch,
     ) -> Result<Self> {
+        let types = keyed.into_iter().flat_map(TableDesc::distribution_types).cloned();
         Ok(HeldRows {
             table: StateTable::new(table)?,
             point: point.number,
             schema: row_errors::nullable(&point.input),
-            distribution: point.key[..distribution].to_vec(),
+            distribution: point.key.iter().copied().zip(types).collect(),
             last_barrier: base,
             chunks: 0,
         })
@@ -61,7 +62,7 @@ impl HeldRows {
     }
 
     pub fn vnodes(&self, rows: &Chunk) -> Result<Vec<VNode>> {
-        vnode::of_columns(rows.batch().project(&self.distribution)?.columns(), rows.num_rows())
+        vnode::of_resized(rows.batch(), &self.distribution)
     }
 
     /// The write that stores some chunks.

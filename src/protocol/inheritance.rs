@@ -1,22 +1,35 @@
 //! State that a job takes over at a swap, from its own earlier plan or from its predecessor.
 
 use crate::catalog::{Catalog, CatalogChange, Job};
+use crate::hold::HoldPoint;
 use crate::plan::{FragmentHead, OperatorKind};
 use crate::table::TableDesc;
 use eddyline_types::{JobId, TableId};
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 /// What a job's shards read before their first epoch. All tables are as last committed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InheritedState {
     /// Tables whose columns are widened, each with the table that takes its rows.
     pub converted: Vec<(TableDesc, TableId)>,
+    /// Held rows have other types or vnodes.
+    pub converts_held: bool,
     pub sink: Option<SinkPredecessor>,
     /// The offsets and the error records of a table that is rewritten.
     pub connector: Option<[TableDesc; 2]>,
 }
 
 impl Job {
+    /// What decides the stored form and the vnodes of held rows.
+    fn held_layout(&self) -> impl PartialEq {
+        let types = |point: HoldPoint| {
+            Vec::from_iter(point.input.fields().iter().map(|field| field.data_type().clone()))
+        };
+        let dispatches = Vec::from_iter(self.graph.edges.iter().map(|edge| &edge.dispatch));
+        (Vec::from_iter(self.graph.hold_points().into_iter().map(types)), dispatches)
+    }
+
     /// The offsets of a table's connector.
     fn offsets_table(&self) -> Option<&TableDesc> {
         let heads = || self.graph.fragments.iter().map(|fragment| &fragment.head);
@@ -72,6 +85,9 @@ impl Catalog {
         let is_handed_over = |change: &CatalogChange| matches!(change, CatalogChange::Handover(of) if of.job == job.id.into());
         InheritedState {
             converted: converted.map(|(old, new)| (old.clone(), new.id)).collect(),
+            converts_held: self.jobs.get(&job.id).is_some_and(|old| {
+                !Arc::ptr_eq(&old.graph, &job.graph) && old.held_layout() != job.held_layout()
+            }),
             sink: changes.iter().find_map(predecessor),
             connector: self
                 .rewritten_table(job.id)

@@ -64,6 +64,14 @@ pub fn cast_or_null(
     }
 }
 
+/// Integers in another integer type, with NULL where one does not fit. Other values stay.
+pub fn resized_integers(values: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
+    match values.data_type().is_integer() && to.is_integer() {
+        true => Ok(arrow::compute::cast(values, to)?),
+        false => Ok(values.clone()),
+    }
+}
+
 /// Whether other programs get values of a type as text, because its encoding is ours.
 pub fn is_exported_as_text(of: &DataType) -> bool {
     is_json(of) || *of == TIMETZ || is_network(of) || is_scalar_struct(of)

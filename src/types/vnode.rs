@@ -5,8 +5,8 @@
 //! 0, one NaN, numeric without trailing zeros), so equal SQL values land on one vnode on every node
 //! and in every version. Rows without a distribution key (singletons) live on vnode 0.
 
-use crate::{Error, Result, key};
-use arrow::array::{Array, ArrayRef, AsArray, StringArray};
+use crate::{Error, Result, conversion, key};
+use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, StringArray};
 use arrow::datatypes::{DataType, Int32Type, Int64Type};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -15,6 +15,12 @@ pub const VNODE_COUNT: usize = 256;
 
 /// A virtual node, `0..VNODE_COUNT`.
 pub type VNode = u16;
+
+/// The vnode that each row has in a table whose distribution columns have the given types.
+pub fn of_resized(rows: &RecordBatch, columns: &[(usize, DataType)]) -> Result<Vec<VNode>> {
+    let columns = columns.iter().map(|(at, to)| conversion::resized_integers(rows.column(*at), to));
+    of_columns(&columns.collect::<Result<Vec<_>>>()?, rows.num_rows())
+}
 
 /// The vnode of each row of the given distribution columns (all of one length). No columns: all
 /// rows are on vnode 0.

@@ -2,17 +2,24 @@
 is copied, and keeps its state when a column is widened.
 """
 
+import json
+
 import pytest
 
 from changes.test_apply import apply
 from databases.test_migrations import is_postgres, retype
 from databases.test_sinks import UPSERT
-from harness import until
+from harness import Broker, until
 
 pytestmark = pytest.mark.cluster_nightly
 
+FULL = pytest.mark.full
 LOOKUP = "SELECT o.id, i.stock FROM orders o JOIN items FOR SYSTEM_TIME AS OF proctime() i ON i.id = o.item"
 FAULTS = "SELECT name, reason FROM eddy_catalog.health WHERE status = 'failed'"
+
+
+def texts(rows):
+    return [(str(k), None if v is None else str(v)) for k, v in sorted(rows.items())]
 
 
 def shop(database):
@@ -48,6 +55,122 @@ def test_a_widening_keeps_a_temporal_join_and_a_history(database, server):
     database.run("UPDATE items SET stock = 5000000000 WHERE id = 1")
     server.expect("SELECT count(*), max(stock) FROM versions", [("41", "5000000000")])
     server.expect("SELECT count(*), sum(stock) FROM sold", [("40", "780")])
+    assert server.rows(FAULTS) == []
+
+
+@pytest.mark.parametrize("join", ["JOIN", pytest.param("LEFT JOIN", marks=FULL)])
+@pytest.mark.parametrize("order", [1, pytest.param(-1, marks=FULL)])
+def test_a_temporal_join_survives_the_widening_of_its_keys(
+    database, server, join, order
+):
+    shop(database)
+    server.run(database.source())
+    server.capture("items")
+    server.capture("orders")
+    query = LOOKUP.replace("JOIN", join)
+    server.run(f"CREATE MATERIALIZED VIEW sold AS {query}")
+    sell(database, range(20))
+    server.expect("SELECT count(*) FROM sold", [("20",)])
+    database.run("UPDATE items SET stock = -1")
+    rows = {n: n for n in range(20)}
+    for at, (table, column) in enumerate(
+        [("orders", "item"), ("items", "id")][::order]
+    ):
+        database.run(retype(database, column, "BIGINT", table))
+        if table == "orders":
+            database.run("INSERT INTO orders VALUES (90, 6e9), (91, 7e9)")
+            rows |= {90: None, 91: None} if join == "LEFT JOIN" else {}
+        new = range(20 + 10 * at, 30 + 10 * at)
+        sell(database, new)
+        database.run(f"DELETE FROM orders WHERE id % 10 = {at + 2}")
+        rows = {
+            k: v for k, v in (rows | {n: n for n in new}).items() if k % 10 != at + 2
+        }
+        server.expect("TABLE sold ORDER BY 1", texts(rows))
+    database.run(
+        "INSERT INTO items VALUES (5e9, 5)",
+        "UPDATE orders SET item = 5e9 WHERE id IN (0, 90)",
+    )
+    server.expect("TABLE sold ORDER BY 1", texts(rows | {0: 5, 90: 5}))
+    database.run("DELETE FROM orders")
+    server.expect("TABLE sold", [])
+    assert server.rows(FAULTS) == []
+
+
+@pytest.mark.cluster_full
+@pytest.mark.parametrize("order", [1, -1])
+def test_the_shards_of_a_temporal_join_follow_its_widened_keys(server, order):
+    server.run(
+        "SET streaming_parallelism = 3",
+        "SET allow_state_loss = on",
+        "CREATE TABLE items (n int PRIMARY KEY, id smallint, stock int)",
+        "CREATE INDEX ON items (id)",
+        "CREATE TABLE orders (id int PRIMARY KEY, item int)",
+        "INSERT INTO items SELECT n, nullif(n, 0), n FROM generate_series(0, 300) n",
+        f"CREATE MATERIALIZED VIEW sold AS {LOOKUP.replace('JOIN', 'LEFT JOIN')}",
+        "INSERT INTO orders VALUES (0, 99999)",
+    )
+    rows = {0: None}
+    for at, column in enumerate(["orders ALTER item", "items ALTER id"][::order]):
+        new = range(100 * at + 1, 100 * at + 101)
+        server.run(
+            f"INSERT INTO orders SELECT n, n FROM generate_series({new[0]}, {new[-1]}) n",
+            "UPDATE items SET stock = stock + 1000",
+            f"ALTER TABLE {column} TYPE bigint",
+            f"DELETE FROM orders WHERE id % 3 = {at + 1}",
+        )
+        rows |= {n: n + 1000 * at for n in new}
+        rows = {k: v for k, v in rows.items() if k % 3 != at + 1}
+        server.restart()
+        server.run("SET allow_state_loss = on")
+        assert server.rows("TABLE sold ORDER BY 1") == texts(rows)
+    server.run("DELETE FROM orders")
+    assert server.rows("TABLE sold") == []
+
+
+@FULL
+@pytest.mark.parametrize(
+    "rows", [1000, pytest.param(5_000_000, marks=pytest.mark.nightly)]
+)
+def test_a_widening_sends_no_row_again(postgres, server, tmp_path, rows):
+    broker = Broker(tmp_path / "broker")
+    topic, patience = broker.topic(), 60 + rows / 5000
+    shop(postgres)
+    postgres.run(f"INSERT INTO items SELECT n, n FROM generate_series(1, {rows}) n")
+    server.run(postgres.source())
+    server.capture("items")
+    server.capture("orders")
+    server.run(
+        f"CREATE MATERIALIZED VIEW sold AS {LOOKUP}",
+        "CREATE MATERIALIZED VIEW versions AS SELECT * FROM history(items)",
+        f"CREATE SINK s FROM items WITH ({broker.options(topic)}, primary_key = 'id') FORMAT DEBEZIUM ENCODE JSON",
+    )
+    postgres.run("INSERT INTO orders SELECT id, id FROM items WHERE id % 10 = 0")
+    until(lambda: broker.end(topic) >= rows, True, patience)
+    server.expect("SELECT count(*) FROM sold", [(str(rows // 10),)])
+    sold = server.rows("SELECT count(*), sum(stock) FROM sold")
+    changed, start = [], rows
+
+    def sent():
+        messages = [json.loads(value) for _, value in broker.read(topic, start)]
+        changes = [message.get("payload", message) for message in messages]
+        return [change["after"]["id"] for change in changes]
+
+    postgres.run("INSERT INTO items VALUES (0, 0)")
+    until(lambda: 0 in sent(), True, patience)
+    start = broker.end(topic)
+    for item, column in [(10, "stock"), (20, "id")]:
+        postgres.run(
+            retype(postgres, column, "BIGINT", "items"),
+            f"UPDATE items SET stock = 5e9 WHERE id = {item}",
+        )
+        changed.append(item)
+        until(lambda: changed[-1] in sent(), True, patience)
+        server.status("items", "streaming")
+        assert sent() == changed
+        versions = str(rows + 1 + len(changed))
+        assert server.rows("SELECT count(*) FROM versions") == [(versions,)]
+        assert server.rows("SELECT count(*), sum(stock) FROM sold") == sold
     assert server.rows(FAULTS) == []
 
 

@@ -15,7 +15,7 @@ from confluent_kafka import (
     Producer,
     TopicPartition,
 )
-from confluent_kafka.admin import AdminClient, NewTopic
+from confluent_kafka.admin import AdminClient, NewTopic, OffsetSpec
 
 from harness.processes import at_scope_exit, free_port, spawn
 from harness.sql import unique_name
@@ -78,7 +78,13 @@ class Broker:
             producer.produce(topic, key=key, value=value, **options)
         assert producer.flush(TIMEOUT) == 0
 
-    def read(self, topic):
+    def end(self, topic):
+        """The next offset of the first partition."""
+        partition = TopicPartition(topic, 0)
+        offsets = self.admin.list_offsets({partition: OffsetSpec.latest()})
+        return offsets[partition].result().offset
+
+    def read(self, topic, start=0):
         """The committed keys and values of the first partition."""
         limits = {"receive.message.max.bytes": 100 << 20, "fetch.wait.max.ms": 10}
         consumer = Consumer(
@@ -90,7 +96,7 @@ class Broker:
                 "enable.auto.commit": False,
             }
         )
-        consumer.assign([TopicPartition(topic, 0, 0)])
+        consumer.assign([TopicPartition(topic, 0, start)])
         found = []
         while not (message := consumer.poll(TIMEOUT)).error():
             found.append((message.key(), message.value()))

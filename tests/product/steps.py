@@ -124,6 +124,13 @@ def widen_integer(world, chance):
 
 
 @migration
+def widen_key(world, chance):
+    for table, column in chance.sample([("items", "id"), ("orders", "item")], 2):
+        widen(world, table, column, "BIGINT")
+        world.write(Captured, chance, 2)
+
+
+@migration
 def widen_scale(world, _):
     widen(world, "items", "price", "NUMERIC(12,4)")
 

@@ -61,9 +61,8 @@ impl ShardSite<'_> {
                 || fragment.chain.iter().any(|node| node.id == point.operator)
         };
         let rows = |point: HoldPoint| {
-            let keyed = point.table.and_then(|table| plan.upstream.get(&table));
-            let distribution = keyed.map_or(0, |table| table.distribution);
-            let rows = HeldRows::new(table.clone(), &point, distribution, build.state_epoch)?;
+            let keyed = point.table.and_then(|table| plan.upstream.get(&table)).map(AsRef::as_ref);
+            let rows = HeldRows::new(table.clone(), &point, keyed, build.state_epoch)?;
             Ok((point.operator, rows))
         };
         build.job.graph.hold_points().into_iter().filter(is_own).map(rows).collect()

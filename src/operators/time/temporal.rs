@@ -25,21 +25,33 @@ use eddyline_protocol::table::KeyColumn;
 use eddyline_protocol::{Barrier, TableDesc};
 use eddyline_types::chunk::take_rows;
 use eddyline_types::key::sorted;
-use eddyline_types::{Chunk, Error, Result, TableId};
+use eddyline_types::{Chunk, Error, Result, TableId, conversion};
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
-
-/// Columns of the stored output between a row's identity and the output's own: epoch, copy and
-/// match.
-const NUMBERS: usize = 3;
 
 /// What was emitted, by the row that caused it.
 struct EmittedRows {
     table: StateTable,
     /// Gives input rows their identity as a key.
     identities: StateTable,
+    /// See [`TemporalJoinNode::resized_keys`].
+    resized_keys: usize,
     /// Numbers the copies within an epoch.
     copies: i64,
+}
+
+impl EmittedRows {
+    /// The first columns of the table, given those of the rows' identity.
+    fn prefix(&self, identity: Vec<ArrayRef>) -> Result<Vec<ArrayRef>> {
+        let resized = resized(&identity[..self.resized_keys], &self.table.desc)?;
+        Ok([resized, identity].concat())
+    }
+}
+
+/// Values in the types of a table's first key columns.
+fn resized(values: &[ArrayRef], table: &TableDesc) -> Result<Vec<ArrayRef>> {
+    let types = table.key.iter().map(|key| table.schema.field(key.column).data_type());
+    values.iter().zip(types).map(|(values, to)| conversion::resized_integers(values, to)).collect()
 }
 
 /// A processing-time lookup join.
@@ -83,7 +95,9 @@ impl TemporalJoin {
             let key = identity.iter().copied().map(KeyColumn::ascending).collect();
             let identities =
                 StateTable::new(TableDesc { schema: node.schema.clone(), key, ..table.clone() })?;
-            Ok::<_, Error>(EmittedRows { table: StateTable::new(table)?, identities, copies: 0 })
+            let resized_keys = node.resized_keys(&table).unwrap_or(0);
+            let table = StateTable::new(table)?;
+            Ok::<_, Error>(EmittedRows { table, identities, resized_keys, copies: 0 })
         };
         Ok(TemporalJoin {
             residual: node
@@ -115,18 +129,22 @@ impl TemporalJoin {
         }
     }
 
+    /// NULL where the table's type lacks a value.
+    fn lookup_keys(&self, rows: &RecordBatch) -> Result<Vec<ArrayRef>> {
+        resized(&columns_of(rows, self.node.keys.iter().copied()), &self.upstream.desc)
+    }
+
     fn request_state(&mut self, piece: Chunk) -> Result<StateRequest> {
         let (batch, rows) = (piece.batch(), piece.num_rows());
         let (table, keys, is_whole_key) =
             match self.emitted.as_ref().filter(|_| piece.weight(0) < 0) {
                 Some(emitted) => {
-                    (emitted.table.desc.id, emitted.identities.keys(batch.columns(), rows)?, false)
+                    let identity = columns_of(batch, emitted.identities.desc.key_columns());
+                    let keys = emitted.table.codec.encode(&emitted.prefix(identity)?, rows)?;
+                    (emitted.table.desc.id, keys, false)
                 }
                 None => {
-                    let keys = self
-                        .upstream
-                        .codec
-                        .encode(&columns_of(batch, self.node.keys.iter().copied()), rows)?;
+                    let keys = self.upstream.codec.encode(&self.lookup_keys(batch)?, rows)?;
                     (self.node.table, keys, self.node.keys.len() == self.upstream.desc.key.len())
                 }
             };
@@ -197,10 +215,9 @@ impl TemporalJoin {
         let found_keys =
             self.upstream.codec.encode(&columns_of(found, key_columns), found.num_rows())?;
         let by_key = rows_by_key(&found_keys);
+        let values = self.lookup_keys(piece.batch())?;
         let mut pairs = Vec::new();
-        for row in (0..piece.num_rows())
-            .filter(|row| self.node.keys.iter().all(|key| piece.column(*key).is_valid(*row)))
-        {
+        for row in (0..piece.num_rows()).filter(|row| values.iter().all(|key| key.is_valid(*row))) {
             pairs.extend(
                 by_key.get(keys.value(row)).into_iter().flatten().map(|other| (row as u32, *other)),
             );
@@ -245,15 +262,15 @@ impl TemporalJoin {
                 numbers.extend(0..of_row.len() as i64);
             }
         }
-        let mut columns = self.paired(identity, piece, found, &stored)?;
+        let identity = self.paired(identity, piece, found, &stored)?;
+        let Some(emitted) = &self.emitted else { return Ok(()) };
+        let mut columns = emitted.prefix(identity)?;
         columns.extend(
             [vec![self.epoch; stored.len()], copies, numbers]
                 .map(|values| Arc::new(Int64Array::from(values)) as ArrayRef),
         );
         columns.extend(self.paired(&self.node.output, piece, found, &stored)?);
-        cx.writes.extend(self.emitted.as_ref().map_or(Ok(None), |emitted| {
-            emitted.table.write(columns, &vec![false; stored.len()])
-        })?);
+        cx.writes.extend(emitted.table.write(columns, &vec![false; stored.len()])?);
         Ok(())
     }
 
@@ -265,7 +282,7 @@ impl TemporalJoin {
         cx: &mut OpContext,
     ) -> Result<()> {
         let Some(emitted) = &self.emitted else { return Ok(()) };
-        let width = emitted.identities.desc.key.len();
+        let width = emitted.resized_keys + emitted.identities.desc.key.len();
         let stored_keys =
             emitted.table.codec.encode(&stored.columns()[..width], stored.num_rows())?;
         let (epochs, copies) =
@@ -285,7 +302,10 @@ impl TemporalJoin {
         let gone = take_rows(stored, &UInt32Array::from(gone))?;
         cx.writes
             .extend(emitted.table.write(gone.columns().to_vec(), &vec![true; gone.num_rows()])?);
-        self.emit(gone.columns()[width + NUMBERS..].to_vec(), vec![-1; gone.num_rows()])
+        self.emit(
+            gone.columns()[width + TemporalJoinNode::COUNTERS..].to_vec(),
+            vec![-1; gone.num_rows()],
+        )
     }
 }
 

@@ -375,6 +375,9 @@ fn fragments(graph: &FragmentGraph, catalog: &Catalog, lines: &mut Vec<String>) 
         };
         let how = match &edge.dispatch {
             Dispatch::Hash(columns) => format!("hash {columns:?}"),
+            Dispatch::HashAs(columns) => {
+                format!("hash {:?}", Vec::from_iter(columns.iter().map(|(at, _)| at)))
+            }
             Dispatch::Broadcast => "broadcast".into(),
             Dispatch::Single => "single".into(),
             Dispatch::NoShuffle => "no shuffle".into(),

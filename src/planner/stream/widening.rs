@@ -4,16 +4,17 @@
 //! values from the same values. A cast of each column then gives the state that it would have had.
 
 use super::rewire::RewireObstacle;
-use arrow::datatypes::{DataType, SchemaRef};
+use arrow::datatypes::{DataType, Schema, SchemaRef};
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::logical_expr::{Cast, Expr as Logical, Operator};
 use eddyline_expr::encode::{column_name, decode};
 use eddyline_expr::operators::Arithmetic;
 use eddyline_protocol::plan::ValueUses;
-use eddyline_protocol::{Catalog, Fragment, FragmentGraph, FragmentHead};
+use eddyline_protocol::{Catalog, Fragment, FragmentGraph, FragmentHead, TableDesc};
 use eddyline_types::TableId;
 use eddyline_types::sql_types::{NUMERIC, digits, holds, is_text};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// How the type of a value changes. A later one is further from the old type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,6 +58,12 @@ fn changes(old: &[SchemaRef], new: &[SchemaRef]) -> Option<Vec<TypeChange>> {
     let pairs = old.iter().zip(&new);
     let changes = pairs.map(|(old, new)| TypeChange::between(old.data_type(), new.data_type()));
     changes.collect::<Option<_>>().filter(|_| old.len() == new.len())
+}
+
+/// The columns of a table that are not computed from its others.
+fn own_columns(graph: &FragmentGraph, table: &TableDesc) -> SchemaRef {
+    let fields = &table.schema.fields()[graph.resized_keys(table).unwrap_or(0)..];
+    Arc::new(Schema::new(fields.to_vec()))
 }
 
 /// One operator of a plan.
@@ -122,17 +129,16 @@ impl StateWidening {
                 widening.check(old, new)?;
             }
         }
-        for (old, new) in old.tables.iter().zip(&new.tables) {
-            let is_alike = old.schema.fields().iter().zip(new.schema.fields()).all(|(old, new)| {
+        for (before, after) in old.tables.iter().zip(&new.tables) {
+            let [from, to] = [own_columns(old, before), own_columns(new, after)];
+            let is_alike = from.fields().iter().zip(to.fields()).all(|(old, new)| {
                 eddyline_sql::without_marks(old.name()) == eddyline_sql::without_marks(new.name())
                     && (new.is_nullable() || !old.is_nullable())
             });
-            let schemas = [&old.schema, &new.schema].map(std::slice::from_ref);
-            let columns =
-                changes(schemas[0], schemas[1]).filter(|_| is_alike).ok_or_else(differs)?;
-            widening
-                .tables
-                .extend(columns.iter().any(|of| *of != TypeChange::None).then_some(old.id));
+            changes(&[from], &[to]).filter(|_| is_alike).ok_or_else(differs)?;
+            let [from, to] = [before, after]
+                .map(|table| table.schema.fields().iter().map(|field| field.data_type()));
+            widening.tables.extend(from.ne(to).then_some(before.id));
         }
         Ok(widening)
     }

@@ -4,6 +4,7 @@
 use super::{
     EdgeFrom, FragmentGraph, FragmentHead, OperatorDescription, OperatorKind, Parallelism,
 };
+use crate::TableDesc;
 use eddyline_types::{EdgeId, FragmentId, JobId, ObjectId, OperatorId, TableId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -156,8 +157,9 @@ impl FragmentGraph {
     fn parts(&self) -> impl PartialEq + use<> {
         let fragments: Vec<_> = self.fragments.iter().map(|f| (f.id, f.head.name())).collect();
         let edges: Vec<_> = self.edges.iter().map(|e| (e.id, e.from, e.to)).collect();
-        let tables: Vec<_> =
-            self.tables.iter().map(|t| (t.id, t.key.clone(), t.distribution)).collect();
+        let key =
+            |of: &TableDesc| of.key[..of.key.len() - self.resized_keys(of).unwrap_or(0)].to_vec();
+        let tables: Vec<_> = self.tables.iter().map(|t| (t.id, key(t), t.distribution)).collect();
         (fragments, edges, tables)
     }
 

@@ -258,6 +258,8 @@ pub enum Dispatch {
     Barriers,
     /// To the only shard, those rows whose first column is the number of its job.
     Addressed,
+    /// As `Hash`, with integers in the types of the table that the receiver looks them up in.
+    HashAs(#[serde(serialize_with = "crate::codec::added_in::<27, _, _>")] Vec<(usize, DataType)>),
 }
 
 impl FragmentGraph {

@@ -9,10 +9,10 @@
 use super::OperatorDescription;
 use super::ValueUses;
 use super::ids::PlanIdMut;
-use super::{Expr, FragmentGraph, OperatorKind, OrderedRows};
+use super::{Expr, FragmentGraph, FragmentHead, OperatorKind, OrderedRows};
 use crate::LostState;
 use crate::codec::since;
-use crate::{Catalog, RelationKind};
+use crate::{Catalog, RelationKind, TableDesc};
 use arrow::datatypes::{DataType, SchemaRef};
 use eddyline_types::{EdgeId, ObjectId, TableId};
 use serde::{Deserialize, Serialize};
@@ -250,7 +250,8 @@ pub struct TemporalJoinNode {
     pub upstream: ObjectId,
     /// Its table, by its final number.
     pub table: TableId,
-    /// The columns of a row that hold the first key columns of the table.
+    /// The columns of a row that hold the first key columns of the table. An integer may have
+    /// another size there.
     pub keys: Vec<usize>,
     /// LEFT JOIN.
     pub is_outer: bool,
@@ -260,7 +261,7 @@ pub struct TemporalJoinNode {
     pub output: Vec<usize>,
     /// If rows can be retracted: the columns that identify one, and what was emitted for it.
     /// That table has those columns, `_epoch`, `_copy` and `_match` as its key, then the output's
-    /// columns.
+    /// columns. If a key has another size in the looked-up table, all keys come first in its types.
     pub emitted: Option<(Vec<usize>, TableId)>,
 }
 
@@ -361,6 +362,15 @@ impl DynamicFilterNode {
 }
 
 impl TemporalJoinNode {
+    /// Columns of the emitted rows' key that follow a row's identity.
+    pub const COUNTERS: usize = 3;
+
+    /// If `table` has the emitted rows: the number of columns before a row's identity.
+    pub fn resized_keys(&self, table: &TableDesc) -> Option<usize> {
+        let (identity, _) = self.emitted.as_ref().filter(|(_, id)| *id == table.id)?;
+        Some(table.key.len() - identity.len() - Self::COUNTERS)
+    }
+
     pub(super) fn ids_mut(&mut self, visit: &mut dyn FnMut(PlanIdMut<'_>)) {
         self.edges.iter_mut().for_each(|edge| visit(PlanIdMut::Edge(edge)));
         self.emitted.iter_mut().for_each(|(_, table)| visit(PlanIdMut::Table(table)));
@@ -368,6 +378,14 @@ impl TemporalJoinNode {
 }
 
 impl crate::FragmentGraph {
+    /// See [`TemporalJoinNode::resized_keys`].
+    pub fn resized_keys(&self, table: &TableDesc) -> Option<usize> {
+        self.fragments.iter().find_map(|fragment| match &fragment.head {
+            FragmentHead::TemporalJoin(join) => join.resized_keys(table),
+            _ => None,
+        })
+    }
+
     /// Whether its rows depend on the time of a barrier.
     pub fn reads_clock(&self) -> bool {
         self.fragments.iter().flat_map(|fragment| &fragment.chain).any(|node| match &node.kind {

@@ -5,7 +5,7 @@ use super::bounds::{ColumnBounds, picked};
 use crate::stream::description::StreamOpDescription;
 use crate::stream::explain::names;
 use crate::stream::fragment::{GraphBuilder, OpenFragment, dispatch};
-use crate::stream::join::side;
+use crate::stream::join::{KeyedInput, side};
 use crate::stream::lower::StreamPlanner;
 use crate::stream::plan::{RowDistribution, StreamOp, StreamPlan};
 use arrow::datatypes::{DataType, Field};
@@ -26,7 +26,8 @@ use eddyline_protocol::{Dispatch, EdgeFrom, FragmentHead, Relation, TableDesc};
 use eddyline_sql::bind::immutability::check;
 use eddyline_sql::bind::query::plans::plain_column;
 use eddyline_types::numeric::NumberType;
-use eddyline_types::{Error, ObjectId, Result};
+use eddyline_types::sql_types::holds;
+use eddyline_types::{Error, ObjectId, Result, TableId};
 use std::sync::Arc;
 
 /// A join of the only input with a table.
@@ -35,6 +36,8 @@ pub(crate) struct TemporalOp {
     /// The table or its index.
     pub relation: Arc<Relation>,
     pub keys: Vec<usize>,
+    /// The keys' types in the table, if some are integers of another size there.
+    pub resized: Vec<DataType>,
     /// The number of keys that are distribution columns.
     pub distribution: usize,
     pub is_outer: bool,
@@ -137,7 +140,34 @@ fn equated(join: &Join, right: &LookupSide<'_>) -> Vec<(usize, Logical)> {
         .collect()
 }
 
+/// An integer before its cast to the size of a table's key. The join makes that cast itself, so its
+/// plan keeps its shape when either side is widened.
+fn uncast<'e>(value: &'e Logical, schema: &DFSchema) -> Option<&'e Logical> {
+    let (inner, may_narrow) = match value {
+        Logical::TryCast(cast) => (&*cast.expr, true),
+        Logical::Cast(cast) => (&*cast.expr, false),
+        other => (casts::as_cast(other)?.0, false),
+    };
+    let (from, to) = (inner.get_type(schema).ok()?, value.get_type(schema).ok()?);
+    (from.is_integer() && to.is_integer() && (may_narrow || holds(&to, &from))).then_some(inner)
+}
+
 impl StreamPlanner<'_> {
+    /// The left side with the values to look up, and [`TemporalOp::resized`].
+    fn lookup_input(
+        &self,
+        left: StreamPlan,
+        schema: &DFSchema,
+        values: &[Logical],
+    ) -> Result<(KeyedInput, Vec<DataType>)> {
+        // Nodes of the last release look up only values of the key's own type.
+        let plain = |value| uncast(value, schema).filter(|_| !self.catalog.is_upgrading());
+        let keys = Vec::from_iter(values.iter().map(|value| plain(value).unwrap_or(value).clone()));
+        let types = values.iter().filter(|_| keys != values).map(|value| value.get_type(schema));
+        let types = types.collect::<std::result::Result<_, _>>().map_err(from_datafusion)?;
+        Ok((side(left, schema, &keys)?, types))
+    }
+
     /// The table or index whose key the equalities cover best, and the values of those key columns.
     fn lookup_path(
         &self,
@@ -192,7 +222,7 @@ impl StreamPlanner<'_> {
         let left = self.lower(&join.left, true)?;
         let (relation, desc, values) = self.lookup_path(right.relation, &equated(join, &right))?;
         let (distribution, is_unique) = (desc.distribution, values.len() == desc.key.len());
-        let left = side(left, join.left.schema(), &values)?;
+        let (left, resized) = self.lookup_input(left, join.left.schema(), &values)?;
         let (width, visible) = (left.plan.schema.len(), join.left.schema().fields().len());
         let in_table = |columns: &[usize]| columns.iter().map(|at| at + width).collect::<Vec<_>>();
         let mut output: Vec<usize> = (0..visible).chain(in_table(&right.columns)).collect();
@@ -251,7 +281,8 @@ impl StreamPlanner<'_> {
         let dist = if distribution == 0 {
             RowDistribution::Single
         } else {
-            find(&left.keys[..distribution]).map_or(RowDistribution::Any, RowDistribution::Hash)
+            let hashed = find(&left.keys[..distribution]).filter(|_| resized.is_empty());
+            hashed.map_or(RowDistribution::Any, RowDistribution::Hash)
         };
         let (schema, key) = (output.iter().map(field).collect(), key.as_deref().and_then(find));
         let residual = residual.map(|bytes| Expr {
@@ -264,6 +295,7 @@ impl StreamPlanner<'_> {
         let op = StreamOp::TemporalJoin(Box::new(TemporalOp {
             relation,
             keys: left.keys,
+            resized,
             distribution,
             is_outer,
             residual,
@@ -281,6 +313,23 @@ impl StreamPlanner<'_> {
 }
 
 impl GraphBuilder {
+    /// See [`TemporalJoinNode::emitted`].
+    fn emitted_rows(&mut self, plan: &StreamPlan, join: &TemporalOp) -> (Vec<usize>, TableId) {
+        let input = &plan.inputs[0];
+        let rest = input.key.clone().unwrap_or_else(|| (0..input.schema.len()).collect());
+        let rest = rest.into_iter().filter(|at| !join.keys.contains(at));
+        let identity = Vec::from_iter(join.keys.iter().copied().chain(rest));
+        let resized = join.resized.iter().map(|of| Field::new("_key", of.clone(), true));
+        let counters =
+            ["_epoch", "_copy", "_match"].map(|name| Field::new(name, DataType::Int64, true));
+        let own = identity.iter().map(|at| input.schema[*at].clone());
+        let key = Vec::from_iter(resized.chain(own).chain(counters));
+        let positions = Vec::from_iter(0..key.len());
+        let fields = key.into_iter().chain(plan.schema.clone());
+        let fields = fields.map(|field| field.with_nullable(true)).collect();
+        (identity, self.table("emitted", fields, positions, join.distribution))
+    }
+
     pub(crate) fn open_temporal_join(
         &mut self,
         plan: &StreamPlan,
@@ -288,35 +337,15 @@ impl GraphBuilder {
     ) -> Result<OpenFragment> {
         let (input, placing) = (&plan.inputs[0], &join.keys[..join.distribution]);
         let rows = self.feed(input)?;
-        let emitted = (!input.append_only).then(|| {
-            let rest = input.key.clone().unwrap_or_else(|| (0..input.schema.len()).collect());
-            let identity: Vec<usize> = join
-                .keys
-                .iter()
-                .copied()
-                .chain(rest.into_iter().filter(|at| !join.keys.contains(at)))
-                .collect();
-            let numbers =
-                ["_epoch", "_copy", "_match"].map(|name| Field::new(name, DataType::Int64, false));
-            let fields = identity
-                .iter()
-                .map(|at| input.schema[*at].clone())
-                .chain(numbers)
-                .chain(plan.schema.clone());
-            let table = self.table(
-                "emitted",
-                fields.map(|field| field.with_nullable(true)).collect(),
-                (0..identity.len() + 3).collect(),
-                placing.len(),
-            );
-            (identity, table)
-        });
+        let emitted = (!input.append_only).then(|| self.emitted_rows(plan, join));
+        let resized = Vec::from_iter(placing.iter().copied().zip(join.resized.clone()));
+        let dispatch =
+            if resized.is_empty() { dispatch(placing) } else { Dispatch::HashAs(resized) };
         let table = join.relation.table.ok_or_else(|| {
             Error::internal(format!("relation {} has no table", join.relation.name))
         })?;
         self.begin(plan.arrow_schema(), Parallelism::Single, |builder, id| {
-            let rows =
-                builder.edge(EdgeFrom::Fragment(rows.from), id, rows.columns, dispatch(placing));
+            let rows = builder.edge(EdgeFrom::Fragment(rows.from), id, rows.columns, dispatch);
             let barriers = builder.edge(
                 EdgeFrom::Relation(join.relation.id),
                 id,
