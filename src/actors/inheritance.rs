@@ -20,7 +20,7 @@ use eddyline_protocol::plan::SinkLog;
 use eddyline_protocol::{Fragment, FragmentHead, OperatorKind, TableDesc, TableWrite};
 use eddyline_store::ScanOptions;
 use eddyline_types::chunk::{batch_of, slice_bytes};
-use eddyline_types::{Chunk, Error, Result, VNode, conversion};
+use eddyline_types::{Chunk, Error, Result, TableId, VNode, conversion};
 use futures::TryStreamExt;
 use futures::stream::BoxStream;
 use std::ops::{Bound, Range};
@@ -42,6 +42,7 @@ pub struct ShardInheritance {
     sink: Option<(SinkPredecessor, SchemaRef)>,
     /// The offsets that its connector continues at.
     offsets: Option<TableDesc>,
+    watermarks: Vec<(TableDesc, TableId)>,
 }
 
 fn failure(error: Error) -> ShardFailure {
@@ -54,15 +55,12 @@ fn scan(
     vnodes: Option<&Range<VNode>>,
     ctx: &ShardContext,
 ) -> BoxStream<'static, Result<RecordBatch>> {
-    let mut snapshot = ctx.reader.store().snapshot();
-    snapshot.register(table);
     let key = |vnode: VNode| vnode.to_be_bytes().to_vec();
     let range = vnodes.map_or((Bound::Unbounded, Bound::Unbounded), |vnodes| {
         (Bound::Included(key(vnodes.start)), Bound::Excluded(key(vnodes.end)))
     });
     let options = ScanOptions { range, with_keys: true, ..ScanOptions::default() };
-    ctx.reader
-        .ahead("inherited-rows", snapshot.scan(table.id, snapshot.committed(table.id), options))
+    ctx.reader.scan_committed(table, options)
 }
 
 /// Columns in wider types. The first `resized_keys` fields repeat those that follow them; such
@@ -101,7 +99,8 @@ impl ShardInheritance {
         }
         let chain = fragment.chain.iter().flat_map(|node| node.kind.tables());
         let own = Vec::from_iter(chain.chain(fragment.head.tables()));
-        let tables = inherited.converted.iter().filter(|(_, new)| own.contains(new));
+        let tables = inherited.converted.iter().chain(&inherited.watermarks);
+        let tables = tables.filter(|(_, new)| own.contains(new));
         let tables = tables
             .filter_map(|(old, new)| Some([old.clone(), build.job.graph.table(*new)?.clone()]));
         let sink = fragment.chain.last().filter(|node| matches!(node.kind, OperatorKind::Sink(_)));
@@ -119,6 +118,7 @@ impl ShardInheritance {
         };
         Ok(Some(Box::new(ShardInheritance {
             offsets: connector.map(|[offsets, _]| offsets.clone()),
+            watermarks: inherited.watermarks.clone(),
             vnodes,
             tables: tables.chain(continued).map(with_resized_keys).collect(),
             held: if inherited.converts_held { held()? } else { Vec::new() },
@@ -134,6 +134,7 @@ impl ShardInheritance {
 
     /// Before the operators load their state.
     pub async fn convert(&mut self, ctx: &mut ShardContext) -> Result<(), ShardFailure> {
+        ctx.reader.predecessors = std::mem::take(&mut self.watermarks);
         for ([old, new], resized_keys) in std::mem::take(&mut self.tables) {
             self.convert_table(&old, new, resized_keys, ctx).await.map_err(failure)?;
         }

@@ -64,6 +64,8 @@ pub struct StateReader {
     /// By table: the width of the rows that were last read by prefix, or 0.
     row_bytes: BTreeMap<TableId, Arc<AtomicUsize>>,
     files: EpochFiles,
+    /// Tables that all shards load, each with the one that takes its rows at the first barrier.
+    pub predecessors: Vec<(TableDesc, TableId)>,
     /// The epoch that the shard started from.
     pub base: Epoch,
     /// The last barrier that the shard passed, or is passing.
@@ -92,6 +94,7 @@ impl StateReader {
             read_aheads: Default::default(),
             pages: Default::default(),
             files: EpochFiles::default(),
+            predecessors: Vec::new(),
             base,
             last_barrier: base,
         }
@@ -240,6 +243,17 @@ impl StateReader {
         }
     }
 
+    /// Reads a table of any job as it was last committed.
+    pub fn scan_committed(
+        &self,
+        table: &TableDesc,
+        options: ScanOptions,
+    ) -> BoxStream<'static, Result<RecordBatch>> {
+        let mut snapshot = self.store.snapshot();
+        snapshot.register(table);
+        self.ahead("inherited-rows", snapshot.scan(table.id, snapshot.committed(table.id), options))
+    }
+
     fn load(
         &self,
         table: TableId,
@@ -256,7 +270,11 @@ impl StateReader {
         if self.base == Epoch::ZERO {
             return Ok(end.boxed());
         }
-        let rows = self.scan(table, self.base, ScanOptions { range, ..ScanOptions::default() });
+        let options = ScanOptions { range, ..ScanOptions::default() };
+        let rows = match self.predecessors.iter().find(|(_, new)| *new == table) {
+            Some((old, _)) => self.scan_committed(old, options),
+            None => self.scan(table, self.base, options),
+        };
         Ok(rows
             .map(move |batch| batch.map(|rows| StateRows { table, rows, keys: None, last: false }))
             .chain(end)

@@ -18,6 +18,8 @@ pub struct InheritedState {
     pub sink: Option<SinkPredecessor>,
     /// The offsets and the error records of a table that is rewritten.
     pub connector: Option<[TableDesc; 2]>,
+    /// The watermarks of such a table, each with the table that takes them.
+    pub watermarks: Vec<(TableDesc, TableId)>,
 }
 
 impl Job {
@@ -36,6 +38,14 @@ impl Job {
         heads().find(|head| matches!(head, FragmentHead::Dml { .. }))?;
         let source = heads().find(|head| matches!(head, FragmentHead::Source { .. }))?;
         self.graph.table(*source.tables().first()?)
+    }
+
+    fn watermark_tables(&self) -> impl Iterator<Item = &TableDesc> {
+        self.graph.operators().filter_map(|kind| match kind {
+            OperatorKind::Watermark(node) => self.graph.table(node.splits?),
+            OperatorKind::LateRows(node) => self.graph.table(node.state),
+            _ => None,
+        })
     }
 
     /// Whether it is a table that reads from a connector.
@@ -83,21 +93,22 @@ impl Catalog {
             _ => None,
         };
         let is_handed_over = |change: &CatalogChange| matches!(change, CatalogChange::Handover(of) if of.job == job.id.into());
+        let rewritten = self.rewritten_table(job.id).filter(|_| changes.iter().any(is_handed_over));
+        let watermarks = rewritten.into_iter().flat_map(Job::watermark_tables);
+        let watermarks = watermarks.zip(job.watermark_tables());
         InheritedState {
+            watermarks: watermarks.map(|(old, new)| (old.clone(), new.id)).collect(),
             converted: converted.map(|(old, new)| (old.clone(), new.id)).collect(),
             converts_held: self.jobs.get(&job.id).is_some_and(|old| {
                 !Arc::ptr_eq(&old.graph, &job.graph) && old.held_layout() != job.held_layout()
             }),
             sink: changes.iter().find_map(predecessor),
-            connector: self
-                .rewritten_table(job.id)
-                .filter(|_| changes.iter().any(is_handed_over))
-                .and_then(|old| {
-                    Some([
-                        old.offsets_table()?.clone(),
-                        old.graph.table(old.graph.errors_table)?.clone(),
-                    ])
-                }),
+            connector: rewritten.and_then(|old| {
+                Some([
+                    old.offsets_table()?.clone(),
+                    old.graph.table(old.graph.errors_table)?.clone(),
+                ])
+            }),
         }
     }
 

@@ -3,6 +3,7 @@
 import pytest
 
 from changes.test_apply import apply, cli
+from loading.test_later_files import FAST, save
 
 pytestmark = pytest.mark.cluster_full
 
@@ -61,3 +62,51 @@ def test_a_replacement_says_that_it_ends_time_travel(server):
     server.kill()
     server.start(EDDYLINE_TIME_TRAVEL_RETENTION="1h")
     assert '"v" can no longer be read as of earlier times' in server.notices(view(3))
+
+
+@pytest.mark.parametrize("retention", ["", ", retention_seconds = 3600"])
+def test_a_rewrite_keeps_the_watermark_of_a_connector(server, folder, retention):
+    def add(name, rows):
+        save(folder, name, "".join(f"2024-01-01 {hour}:00,{v}\n" for hour, v in rows))
+
+    def closed(*rows):
+        query = "SELECT extract(hour FROM window_start)::int, v FROM closed ORDER BY 1"
+        server.expect(query, [(str(hour), str(v)) for hour, v in rows])
+
+    add("1.csv", [(1, 1), (2, 2), (9, 3)])
+    server.run(
+        "SET streaming_parallelism = 3",
+        f"""CREATE TABLE t (at timestamp, v int, WATERMARK FOR at AS at) APPEND ONLY
+        WITH (connector = 'file', path = '{folder}/', {FAST}{retention})
+        FORMAT PLAIN ENCODE CSV (without_header = 'true')""",
+        """CREATE MATERIALIZED VIEW closed AS SELECT window_start, sum(v) AS v
+        FROM TUMBLE(t, at, INTERVAL '1 hour') GROUP BY 1 EMIT ON WINDOW CLOSE""",
+        "CREATE MATERIALIZED VIEW total AS SELECT count(*), max(v) FROM t",
+    )
+    closed((1, 1), (2, 2))
+    assert "watermark" in server.refusal("ALTER TABLE t ALTER at TYPE timestamptz")[1]
+    assert server.refusal("ALTER TABLE t ALTER v TYPE int USING v + 1")[0] == "2BP01"
+    server.run("ALTER TABLE t ALTER v TYPE bigint")
+    late = "SELECT count(*) FROM eddy_catalog.errors WHERE kind = 'late'"
+    for round in (1, 2):
+        add(f"late{round}.csv", [(2, n) for n in range(50)])
+        server.expect(late, [(str(50 * round),)])
+        server.restart()
+    add("2.csv", [(9, 5_000_000_000), (11, 0)])
+    closed((1, 1), (2, 2), (9, 5_000_000_003))
+    server.expect("TABLE total", [("5", "5000000000")])
+
+
+@pytest.mark.full
+def test_a_rewrite_repeats_no_row_while_rows_expire(server):
+    server.run(
+        """CREATE TABLE t (n int) APPEND ONLY WITH (connector = 'datagen', retention_seconds = 1,
+        fields.n.kind = 'sequence', fields.n.start = '1', fields.n.end = '8000',
+        datagen.rows.per.second = '1000') FORMAT PLAIN ENCODE JSON""",
+        "CREATE MATERIALIZED VIEW seen AS SELECT n FROM t",
+    )
+    server.expect("SELECT max(n) > 3000 FROM seen", [("t",)])
+    server.run("ALTER TABLE t ALTER n TYPE bigint")
+    complete = "SELECT max(n), count(*) = max(n) - min(n) + 1, count(*) = count(DISTINCT n) FROM seen"
+    server.expect(complete, [("8000", "t", "t")])
+    server.expect("SELECT count(*) FROM t", [("0",)])

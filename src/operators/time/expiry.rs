@@ -113,6 +113,8 @@ struct SweptTable {
     oldest: i64,
     /// The next sweep waits for this time, or for `rows_in` to reach the second number.
     not_before: (u64, u64),
+    /// Its relation is being rewritten, and must keep the rows of its copy until the swap.
+    is_held: bool,
 }
 
 impl SweptTable {
@@ -121,7 +123,7 @@ impl SweptTable {
         let pause = if rows_in >= self.not_before.1 { 0 } else { self.not_before.0 };
         match self.expiry.bound {
             ExpiryBound::Watermark(_) => (self.bound > self.swept).then_some(pause),
-            ExpiryBound::Age(_) if self.oldest == ENDED => None,
+            ExpiryBound::Age(_) if self.oldest == ENDED || self.is_held => None,
             ExpiryBound::Age(seconds) => Some(
                 self.not_before
                     .0
@@ -218,6 +220,7 @@ impl ExpiringOperator {
                 sweep: None,
                 oldest: UNKNOWN,
                 not_before: (0, 0),
+                is_held: false,
             })
         };
         let tables = expiries.into_iter().map(table).collect::<Result<_>>()?;
@@ -316,6 +319,10 @@ impl Operator for ExpiringOperator {
         for table in &mut self.tables {
             if let ExpiryBound::Age(seconds) = table.expiry.bound {
                 table.bound = (self.now as i64).saturating_sub_unsigned(seconds * 1_000_000);
+                table.is_held = barrier.held.contains(&table.desc.job);
+                if table.sweep.take_if(|_| table.is_held).is_some() {
+                    table.oldest = UNKNOWN;
+                }
             }
         }
         self.expire_due(barrier.writes_state(), cx)?;

@@ -55,6 +55,8 @@ pub struct SplitWatermarks {
     /// The split and length of each run of rows in the next chunk.
     runs: Vec<(String, usize)>,
     read_at: u64,
+    /// Its table is being rewritten, so the rows were accepted before.
+    is_held: bool,
     last_emitted: Option<Watermark>,
     is_loaded: bool,
     pending: Option<Chunk>,
@@ -97,6 +99,7 @@ impl SplitWatermarks {
             high: UNKNOWN,
             runs: Vec::new(),
             read_at: 0,
+            is_held: false,
             last_emitted: None,
             is_loaded: false,
             pending: None,
@@ -165,7 +168,8 @@ impl SplitWatermarks {
 
     /// The latest time that a row may have now.
     fn limit(&self) -> i64 {
-        let ahead = self.node.def.max_ahead_micros.filter(|_| !self.node.def.is_processing_time);
+        let is_checked = !self.node.def.is_processing_time && !self.is_held;
+        let ahead = self.node.def.max_ahead_micros.filter(|_| is_checked);
         let micros = ahead
             .map(|ahead| i64::try_from(self.read_at.saturating_add(ahead)).unwrap_or(i64::MAX));
         micros.map_or(i64::MAX, |micros| {
@@ -283,6 +287,7 @@ impl Operator for SplitWatermarks {
 
     fn barrier(&mut self, barrier: &Barrier, cx: &mut OpContext) -> Result<()> {
         if self.table.is_none() {
+            self.is_held = barrier.held.contains(&self.node.relation.into());
             // All queued statements are in this epoch, so the barrier proves that there is no
             // backlog.
             let now = barrier_micros(barrier);

@@ -431,6 +431,10 @@ impl OperatorDescription for LateRowsNode {
     fn irrecoverable_state(&self) -> Option<LostState> {
         None
     }
+
+    fn value_uses(&self) -> Option<ValueUses<'_>> {
+        ValueUses::of([])
+    }
 }
 
 impl OperatorDescription for Vec<DerivedWatermark> {

@@ -297,6 +297,7 @@ impl<'a> ReplacementPlanner<'a> {
                 .rebuild(session, old)
                 .map_err(|error| dependents::incompatible(old, &error))?,
         };
+        self.check_watermarks(session, &create)?;
         let new = &mut create.relation;
         if let Some((new, old)) = new.function_mut().zip(old.function()) {
             new.needs_schema = old.needs_schema;
@@ -317,6 +318,33 @@ impl<'a> ReplacementPlanner<'a> {
             matches!(definition, Some(ReplacementDefinition::Statement(_))),
         )?;
         Ok(create)
+    }
+
+    /// A rewritten table gets its watermark at the swap, so a job that is built over it before
+    /// then would lack the windows that its predecessor has closed.
+    fn check_watermarks(&self, session: &Session, create: &CreateRelation) -> Result<()> {
+        if create.graph.as_ref().is_none_or(|graph| graph.closing_bounds().next().is_none()) {
+            return Ok(());
+        }
+        let (after, committed) = (&self.catalogs.after, session.view.base());
+        let is_rewritten = |id: &ObjectId| {
+            self.pairs.iter().any(|(_, new)| new == id)
+                || committed.staged.get(id).is_some_and(|staging| staging.replaces.is_some())
+        };
+        let inputs =
+            after.with_inputs(&create.relation.depends_on).into_iter().filter(is_rewritten);
+        let mut inputs = inputs.filter_map(|id| after.relations.get(&id));
+        let Some(table) =
+            inputs.find(|of| of.kind() == RelationKind::Table && of.time.watermark.is_some())
+        else {
+            return Ok(());
+        };
+        let message = format!(
+            "\"{}\" closes windows, and cannot be rebuilt while table \"{}\" is rewritten",
+            create.relation.name, table.name
+        );
+        Err(Error::user(SqlState::DEPENDENT_OBJECTS, message)
+            .with_hint("Drop it first, and create it again afterwards."))
     }
 
     /// Enters a kept dependent. `repeating`: the relations that look rows up again because of it.

@@ -33,8 +33,9 @@ impl ReplacementCatalogs {
         new: Relation,
         job: &Job,
     ) -> Option<KeepOutcome> {
-        let is_needed =
-            !irrecoverable_state(&self.before, old).is_empty() || self.reads_converted(old);
+        let is_needed = !irrecoverable_state(&self.before, old).is_empty()
+            || self.reads_converted(old)
+            || job.graph.closing_bounds().next().is_some();
         (is_needed && !self.spare_tables.is_empty()).then_some(())?;
         check_running(job).ok()?;
         let rewired =

@@ -17,7 +17,7 @@ use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::cdc::CDC_TABLE;
 use eddyline_protocol::constraint::KeyPart;
 use eddyline_protocol::privileges::PrivilegeObject;
-use eddyline_protocol::{ColumnDef, Relation, RelationBody, RelationKind};
+use eddyline_protocol::{ColumnDef, ConnectorSpec, Relation, RelationBody, RelationKind};
 use eddyline_sql::bind::column_values::required_generated;
 use eddyline_sql::bind::qualify::qualified_in;
 use eddyline_sql::bind::query::refuse;
@@ -290,9 +290,14 @@ impl AlterTableBinder<'_, '_> {
 
     fn rewrite(&mut self, what: &str) -> Result<()> {
         let spec = self.new.spec().filter(|_| self.new.cdc_source().is_none());
+        let has_time = self.new.time != Default::default() && self.new.cdc_source().is_none();
+        let watermark = self.new.time.watermark.as_ref();
         let obstacle = match spec {
-            _ if self.new.time != Default::default() && self.new.cdc_source().is_none() => {
+            _ if has_time && spec.is_none_or(ConnectorSpec::is_pushed) => {
                 Some("a watermark or a retention period")
+            }
+            _ if watermark.is_some_and(|def| self.conversions.contains_key(&def.column)) => {
+                Some("a watermark on that column")
             }
             Some(spec) if spec.acknowledges() => Some("a connector that acknowledges messages"),
             Some(spec) if spec.has_snapshots() => Some("a connector that reads snapshots"),
