@@ -92,16 +92,16 @@ class Topic:
     """Its times increase, so no row is late."""
 
     tables = ("clicks",)
-    COLUMNS = "id int, code int, at timestamp"
 
     def __init__(self, world):
         self.world, self.broker = world, world.shared(Broker, world.folder / "broker")
-        self.topic = self.broker.topic()
-        world.oracle.run(f"CREATE TABLE clicks ({self.COLUMNS})")
+        self.topic, self.code_type = self.broker.topic(), "int"
+        world.oracle.run("CREATE TABLE clicks (id int, code int, at timestamp)")
 
     def definitions(self):
         return [
-            f"""CREATE TABLE clicks ({self.COLUMNS}, WATERMARK FOR at AS at) APPEND ONLY
+            f"""CREATE TABLE clicks (id int, code {self.code_type}, at timestamp,
+            WATERMARK FOR at AS at) APPEND ONLY
             WITH ({self.broker.options(self.topic)}, scan.startup.mode = 'earliest')
             FORMAT PLAIN ENCODE JSON"""
         ]

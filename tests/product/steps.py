@@ -7,7 +7,7 @@ The order of two inputs' commits is unknown, so a step writes to only one of the
 import time
 
 from databases.test_migrations import is_postgres, retype
-from product.inputs import Captured, Files, Local
+from product.inputs import Captured, Files, Local, Topic
 
 STEPS = {}
 
@@ -96,6 +96,15 @@ def wider_file(world, chance):
     if Files in world.inputs:
         world.inputs[Files].write(chance, weight=1.5)
         world.record()
+
+
+@step
+def widen_topic(world, chance):
+    if Topic in world.inputs:
+        world.write(Topic, chance, 4)
+        world.inputs[Topic].code_type = "bigint"
+        world.apply()
+        world.write(Topic, chance, 4)
 
 
 @step
