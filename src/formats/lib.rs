@@ -25,6 +25,7 @@ pub mod json_rows;
 mod key;
 mod logical;
 pub mod message;
+mod number_format;
 pub mod parquet;
 pub mod protobuf;
 pub mod testing;

@@ -2,6 +2,7 @@
 //! file. A line of the text is the sheet's row of that number.
 
 use crate::csv::CsvFormat;
+use crate::number_format::PaddedFormat;
 use crate::transcode::too_large;
 use calamine::{Data, ExcelDateTime, Reader, SheetType, SheetVisible, Style, Xls, Xlsx};
 use eddyline_types::{Error, Result, SqlState};
@@ -12,6 +13,8 @@ use std::io::Cursor;
 pub const MAX_WORKBOOK_BYTES: u64 = 64 << 20;
 /// Of its parts, and of the text.
 const MAX_UNPACKED_BYTES: u64 = 512 << 20;
+/// The number of 1 January 10000, from which on Excel shows no date.
+const END_OF_DATES: f64 = 2_958_466.0;
 const ZIP: &[u8] = b"PK\x03\x04";
 const COMPOUND_FILE: &[u8] = b"\xd0\xcf\x11\xe0";
 
@@ -37,24 +40,6 @@ fn uncalculated((row, column): (u32, u32)) -> Error {
 /// A number with the 15 digits that Excel shows.
 fn number(value: f64) -> String {
     format!("{value:.14e}").parse().unwrap_or(value).to_string()
-}
-
-/// A number format that pads with zeros, as for postal codes: `00000` or `000-00-0000`.
-fn zero_padding(style: &Style) -> Option<String> {
-    let pattern = style.number_format.as_ref()?.format_code.replace(['\\', '"'], "");
-    let is_plain = pattern.bytes().all(|byte| matches!(byte, b'0' | b'-' | b' '));
-    (is_plain && pattern.starts_with('0') && pattern.trim_end().len() > 1).then_some(pattern)
-}
-
-/// A whole number as such a format shows it. Excess digits go before the first.
-fn padded(value: &Data, pattern: &str) -> Option<Data> {
-    let Data::Float(value) = value else { return None };
-    let mut digits =
-        Some(number(*value)).filter(|text| text.bytes().all(|b| b.is_ascii_digit()))?;
-    let filled = |place: char| if place == '0' { digits.pop().unwrap_or('0') } else { place };
-    let reversed = Vec::from_iter(pattern.chars().rev().map(filled));
-    digits.extend(reversed.iter().rev());
-    Some(Data::String(digits))
 }
 
 fn date_time(value: &ExcelDateTime) -> String {
@@ -92,6 +77,9 @@ impl SheetText<'_> {
             Data::Empty => return Ok(()),
             Data::Float(value) => {
                 number(*value).replace('.', &locale.decimal.unwrap_or('.').to_string())
+            }
+            Data::DateTime(value) if value.is_datetime() && value.as_f64() >= END_OF_DATES => {
+                number(value.as_f64())
             }
             Data::DateTime(value) => date_time(value),
             other => other.to_string(),
@@ -171,12 +159,13 @@ fn read_sheet(
     mut sheet: SheetText<'_>,
 ) -> Result<Vec<u8>> {
     let mut cells = book.worksheet_cells_reader(name).map_err(unreadable)?;
-    let patterns = Vec::from_iter(cells.styles().iter().map(zero_padding));
+    let padding = |style: &Style| PaddedFormat::parse(&style.number_format.as_ref()?.format_code);
+    let patterns = Vec::from_iter(cells.styles().iter().map(padding));
     // A reader gives a cell's formula or its style, so styles take a pass of their own.
     let mut styled = VecDeque::new();
     if patterns.iter().any(Option::is_some) {
         while let Some((row, column, style)) = cells.next_style_id().map_err(unreadable)? {
-            styled.extend(patterns[style].as_deref().map(|pattern| ((row, column), pattern)));
+            styled.extend(patterns[style].as_ref().map(|pattern| ((row, column), pattern)));
         }
         drop(cells);
         cells = book.worksheet_cells_reader(name).map_err(unreadable)?;
@@ -187,7 +176,12 @@ fn read_sheet(
             return Err(uncalculated(cell.pos));
         }
         let style = styled.pop_front_if(|(place, _)| *place == cell.pos);
-        let shown = style.and_then(|(_, pattern)| padded(&value, pattern));
+        let shown = match (style, &value) {
+            (Some((_, format)), Data::Float(value)) => {
+                format.show(&number(*value)).map(Data::String)
+            }
+            _ => None,
+        };
         sheet.add(cell.pos, shown.as_ref().unwrap_or(&value))?;
     }
     sheet.finish()

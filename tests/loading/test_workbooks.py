@@ -96,12 +96,15 @@ def test_a_formula_needs_its_saved_result(server):
     assert "row 2, column 2 has no saved result" in refused["error"]["message"]
 
 
-def test_a_number_format_keeps_leading_zeros(server):
+@pytest.mark.parametrize(
+    "zip_format", ["00000", "[$-409]00000;@", r"[>999999]00000\-0000;[Red]00000_)"]
+)
+def test_a_number_format_keeps_leading_zeros(server, zip_format):
     book = openpyxl.Workbook()
     book.active.append(["zip", "ssn", "n"])
     for values in [(2134, 12345678, 1), (None, None, 2), (123456, 1, 3)]:
         book.active.append(values)
-        formats = ["00000", r"000\-00\-0000", "0"]
+        formats = [zip_format, r'000"-"00\-0000', "0"]
         for cell, shown in zip(book.active[book.active.max_row], formats, strict=True):
             cell.number_format = shown
     upload(server, saved(book), "codes")
