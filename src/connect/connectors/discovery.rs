@@ -7,6 +7,7 @@ use crate::{ReaderStart, common, connectors, registered_columns};
 use arrow::array::AsArray;
 use arrow::datatypes::DataType;
 use eddyline_env::clock;
+use eddyline_formats::convert::inferred::INFERRED;
 use eddyline_formats::decoder::MessageEncoding;
 use eddyline_formats::infer::{InferredSchema, SchemaSampler};
 use eddyline_protocol::{ColumnDef, ConnectorSpec};
@@ -30,11 +31,14 @@ pub fn infer_schema<'a>(
             .iter()
             .any(|name| spec.encode_options.contains_key(*name))
         {
+            let columns = registered_columns(spec).await?;
+            // JSON has dates as numbers, which an inferred column would refuse.
+            let is_typed = matches!(spec.encode.as_str(), "avro" | "protobuf");
+            let is_stated = spec.encode_options.contains_key(INFERRED);
+            let marker = (is_typed && !is_stated).then(|| (INFERRED, "true".to_owned()));
+            let options = marker.into_iter().collect();
             return Ok((
-                InferredSchema {
-                    columns: registered_columns(spec).await?,
-                    ..InferredSchema::default()
-                },
+                InferredSchema { columns, options, ..InferredSchema::default() },
                 spec.encode.clone(),
             ));
         }

@@ -43,7 +43,10 @@ static ENCODINGS: [EncodingEntry; 7] = [
     EncodingEntry {
         names: &["avro"],
         schema_kind: Some("AVRO"),
-        read_messages: Some(|_| Ok(MessageEncoding::Schema { message: None })),
+        read_messages: Some(|options| {
+            options.flag(INFERRED, false)?;
+            Ok(MessageEncoding::Schema { message: None })
+        }),
         read_files: Some(|_| Ok(FileEncoding::Avro)),
         write_messages: Some(|_| Ok(None)),
         ..EMPTY_ENCODING
@@ -89,6 +92,7 @@ static ENCODINGS: [EncodingEntry; 7] = [
         names: &["protobuf"],
         schema_kind: Some("PROTOBUF"),
         read_messages: Some(|options| {
+            options.flag(INFERRED, false)?;
             Ok(MessageEncoding::Schema { message: options.text("message").map(str::to_owned) })
         }),
         write_messages: Some(|options| Ok(options.text("message").map(str::to_owned))),

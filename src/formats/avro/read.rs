@@ -350,7 +350,7 @@ impl<'a> AvroCursor<'a> {
                 })
             }),
             (AvroKind::Int | AvroKind::Long, LogicalAnnotation::Plain) => {
-                row.set_by(at, |column| column.push_integer(integer(&mut self.rest)?))
+                row.set_by(at, |column| column.push_typed_integer(integer(&mut self.rest)?))
             }
             (AvroKind::Text, LogicalAnnotation::Plain) => {
                 row.set_text(at, bytes(&mut self.rest).map_err(record_error)?)

@@ -32,6 +32,8 @@ pub struct DatumColumn {
     pub(super) values: ValueBuffer,
     /// See [`super::inferred`].
     pub(super) is_inferred: bool,
+    /// Inference has chosen a type without a zone for times in UTC.
+    pub(super) is_utc: bool,
     /// NULL is refused.
     is_required: bool,
     /// The Arrow field's nullability. It stays true after SET NOT NULL.
@@ -50,6 +52,7 @@ impl DatumColumn {
             data_type: definition.ty.data_type.clone(),
             values: ValueBuffer::new(definition),
             is_inferred: false,
+            is_utc: false,
             is_required: definition.is_required(),
             nullable: definition.nullable,
             length: definition.ty.length,
@@ -351,6 +354,15 @@ impl DatumColumn {
             _ => return self.push_other_integer(value),
         }
         self.pushed()
+    }
+
+    /// The same as [`Self::push`] of an integer, without its dispatch.
+    #[inline(always)]
+    pub(crate) fn push_typed_integer(&mut self, value: i64) -> Result<()> {
+        match self.is_inferred && !self.data_type.is_integer() {
+            true => self.push(&Datum::Integer(value)),
+            false => self.push_integer(value),
+        }
     }
 
     fn push_other_integer(&mut self, value: i64) -> Result<()> {

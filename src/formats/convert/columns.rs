@@ -99,7 +99,9 @@ impl RowBatchBuilder {
 
     /// The columns of a connector, with its key. Those in `metadata` are not filled from records.
     pub fn of_source(spec: &ConnectorSpec, defaults: &ColumnDefaults, metadata: &[usize]) -> Self {
-        let mut columns = RowBatchBuilder::new(&spec.columns, defaults).inferred(is_inferred(spec));
+        let mut columns = RowBatchBuilder::new(&spec.columns, defaults)
+            .inferred(is_inferred(spec))
+            .in_utc(spec.encode == "avro");
         spec.key.iter().for_each(|at| columns.slots[*at].is_key = true);
         spec.keepable_columns()
             .enumerate()
@@ -110,7 +112,15 @@ impl RowBatchBuilder {
 
     /// Makes the columns [inferred](super::inferred) ones, or declared ones.
     pub fn inferred(mut self, is_inferred: bool) -> Self {
-        self.slots.iter_mut().for_each(|slot| slot.column.is_inferred = is_inferred);
+        let change = |column: &mut DatumColumn| column.is_inferred = is_inferred;
+        self.slots.iter_mut().for_each(|slot| slot.column.change_all(&change));
+        self
+    }
+
+    /// For an encoding whose times in UTC are inferred as types without a zone, as Avro's are.
+    pub fn in_utc(mut self, is_utc: bool) -> Self {
+        let change = |column: &mut DatumColumn| column.is_utc = is_utc;
+        self.slots.iter_mut().for_each(|slot| slot.column.change_all(&change));
         self
     }
 

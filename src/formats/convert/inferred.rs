@@ -1,6 +1,7 @@
 //! An inferred column takes only the values that inference would have given its type. A declared
 //! one also takes those that a cast would change.
 
+use super::values::ValueBuffer;
 use super::{Datum, DatumColumn, MICROS_PER_DAY};
 use crate::convert::locale::TextLocale;
 use arrow::datatypes::DataType;
@@ -47,6 +48,16 @@ fn fraction_digits(number: &str) -> usize {
 }
 
 impl DatumColumn {
+    /// Changes the column, and those of its elements or fields.
+    pub(super) fn change_all(&mut self, change: &dyn Fn(&mut DatumColumn)) {
+        change(self);
+        match &mut self.values {
+            ValueBuffer::List(_, items) => items.change_all(change),
+            ValueBuffer::Struct(fields) => fields.iter_mut().for_each(|of| of.change_all(change)),
+            _ => {}
+        }
+    }
+
     #[cold]
     pub(super) fn cut(&self, value: &str, wider: &str) -> Error {
         let message = format!(
@@ -72,16 +83,13 @@ impl DatumColumn {
             let micros = parse_timestamp(&self.data_type, text, None);
             micros.is_ok_and(|micros| micros.rem_euclid(MICROS_PER_DAY) != 0)
         };
+        let loses_zone = || has_zone(text) == Some(true) && !(self.is_utc && text.ends_with('Z'));
         let wider = match &self.data_type {
             _ if text.is_empty() => return Ok(()),
             DataType::Boolean if is_other_than(["true", "false"]) => "text",
-            DataType::Date32 | DataType::Timestamp(_, None) if has_zone(text) == Some(true) => {
-                "timestamptz"
-            }
+            DataType::Date32 | DataType::Timestamp(_, None) if loses_zone() => "timestamptz",
             DataType::Date32 if text.contains(':') && has_time() => "timestamp",
-            DataType::Time64(_) if has_zone(text) == Some(true) || !starts_with_time(text) => {
-                "text"
-            }
+            DataType::Time64(_) if loses_zone() || !starts_with_time(text) => "text",
             DataType::Date32 | DataType::Timestamp(..)
                 if !text.contains(|c: char| c.is_ascii_digit()) =>
             {
@@ -116,10 +124,22 @@ impl DatumColumn {
             {
                 "double precision"
             }
+            (Datum::Integer(value), DataType::Float32)
+                if *value as f32 as i128 != (*value).into() =>
+            {
+                "numeric"
+            }
+            (Datum::Integer(value), DataType::Float64)
+                if *value as f64 as i128 != (*value).into() =>
+            {
+                "numeric"
+            }
             (Datum::Double(value), _) if rounds(&value.to_string()) => "numeric",
             (Datum::Real(value), _) if rounds(&value.to_string()) => "numeric",
             (Datum::Decimal(digits), _) if rounds(digits) => "numeric",
-            (Datum::Timestamp(.., true), DataType::Date32 | DataType::Timestamp(_, None)) => {
+            (Datum::Timestamp(.., true), DataType::Date32 | DataType::Timestamp(_, None))
+                if !self.is_utc =>
+            {
                 "timestamptz"
             }
             (Datum::Timestamp(value, ticks, _), DataType::Date32)

@@ -184,10 +184,10 @@ impl ProtobufReader {
     ) -> Result<(), RecordError> {
         match (field.kind, raw) {
             (WireType::Int64, WireValue::Varint(value)) => {
-                row.set_by(at, |column| column.push_integer(value as i64))
+                row.set_by(at, |column| column.push_typed_integer(value as i64))
             }
             (WireType::Int32, WireValue::Varint(value)) => {
-                row.set_by(at, |column| column.push_integer((value as i32).into()))
+                row.set_by(at, |column| column.push_typed_integer((value as i32).into()))
             }
             (WireType::String, WireValue::Bytes(text)) => row.set_text(at, text),
             _ => {

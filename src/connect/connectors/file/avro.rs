@@ -54,7 +54,8 @@ impl AvroFile {
         mut head: Bytes,
     ) -> Result<Result<Option<Self>>> {
         let columns = RowBatchBuilder::new(&opener.columns, &opener.defaults)
-            .inferred(opener.spec.is_inferred);
+            .inferred(opener.spec.is_inferred)
+            .in_utc(true);
         let container = loop {
             match AvroContainer::open(&head, columns.names()) {
                 Ok(Some(container)) => break container,
