@@ -485,8 +485,8 @@ impl ShardTask {
         let closed = self.chain.barrier(barrier, watermarks, &mut self.ctx).await;
         let watermarks =
             closed.or_else(|failure| self.isolate_failure(failure).map(|()| Vec::new()))?;
-        if self.chain.take_changed() {
-            // Meta takes a checkpoint after an epoch with rows.
+        if self.chain.take_changed() || self.input.is_held() {
+            // Meta takes a checkpoint after an epoch with rows, and only a barrier ends a hold.
             self.entered = self.entered.max(1);
         }
         self.is_state_written = barrier.is_checkpoint() && self.difference.is_none();
@@ -659,7 +659,6 @@ impl ShardTask {
             self.activity = SourceActivity::Asleep;
         }
         let is_awake = matches!(self.activity, SourceActivity::Awake(_))
-            || self.input.is_held()
             || self.chain.has_background_work()
             || (self.entered > 0 && !matches!(self.input, ShardInput::Dml(_)));
         let stats = &self.ctx.stats;

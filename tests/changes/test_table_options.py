@@ -1,9 +1,11 @@
 """A table's lateness, retention and NOT NULL change under its views."""
 
+import time
+
 import pytest
 
 from changes.test_apply import apply, cli
-from loading.test_later_files import FAST, save
+from loading.test_later_files import FAST, save, watch
 
 pytestmark = pytest.mark.cluster_full
 
@@ -110,3 +112,21 @@ def test_a_rewrite_repeats_no_row_while_rows_expire(server):
     complete = "SELECT max(n), count(*) = max(n) - min(n) + 1, count(*) = count(DISTINCT n) FROM seen"
     server.expect(complete, [("8000", "t", "t")])
     server.expect("SELECT count(*) FROM t", [("0",)])
+
+
+@pytest.mark.parametrize("ending", ["ALTER TABLE t ALTER v TYPE smallint", "ROLLBACK"])
+def test_a_connector_goes_on_after_a_rewrite_that_is_not_committed(
+    server, folder, ending
+):
+    save(folder, "1.csv", "v\n100000\n")
+    watch(server, folder)
+    server.expect("SELECT count(*) FROM t", [("1",)])
+    if ending == "ROLLBACK":
+        server.run("BEGIN", "ALTER TABLE t ALTER v TYPE text")
+        # The domain becomes idle.
+        time.sleep(2)
+        server.run(ending)
+    else:
+        assert server.refusal(ending)[0] == "22003"
+    save(folder, "2.csv", "v\n2\n")
+    server.expect("SELECT count(*) FROM t", [("2",)])
