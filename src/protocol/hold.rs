@@ -172,6 +172,20 @@ impl Catalog {
             && self.with_inputs(&[id]).iter().any(|input| self.hold_of(*input).is_some())
     }
 
+    /// Whether a relation combines the rows of a table that is copied again with others, so that
+    /// it may have rows that never existed.
+    pub fn has_provisional_rows(&self, id: ObjectId) -> bool {
+        let inputs = self.with_inputs(&[id]);
+        let copied = inputs.iter().filter(|input| self.hold_of(**input) == Some(HoldReason::Copy));
+        let mut readers = self.with_dependents(copied.copied()).into_iter();
+        readers.any(|reader| inputs.contains(&reader) && self.combines_rows(reader))
+    }
+
+    fn combines_rows(&self, id: ObjectId) -> bool {
+        let job = self.jobs.get(&id.into());
+        self.hold_of(id).is_none() && job.is_some_and(|job| !job.graph.is_row_wise())
+    }
+
     /// The jobs that captured tables hold.
     pub fn held_jobs(&self) -> BTreeSet<JobId> {
         let tables = |is_first: bool| {
@@ -181,11 +195,8 @@ impl Catalog {
                 .map(|(id, _)| id)
         };
         // A plain copy of a first snapshot needs no hold, and may be far too large for one.
-        let combines = |id: &ObjectId| {
-            let job = self.jobs.get(&(*id).into());
-            self.hold_of(*id).is_none() && job.is_some_and(|job| !job.graph.is_row_wise())
-        };
-        let combining = self.with_dependents(tables(true)).into_iter().filter(combines);
+        let readers = self.with_dependents(tables(true)).into_iter();
+        let combining = readers.filter(|id| self.combines_rows(*id));
         self.with_dependents(tables(false).chain(combining)).into_iter().map(JobId::from).collect()
     }
 

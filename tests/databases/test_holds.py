@@ -291,3 +291,51 @@ def test_a_view_of_a_dropped_column_is_degraded(postgres, server):
     )
     postgres.run("ALTER TABLE t ADD a INT")
     server.expect(unwell, [])
+
+
+def test_a_view_that_names_a_type_is_rebuilt(database, server):
+    database.run(
+        "CREATE TABLE t (id INT PRIMARY KEY, v INT)", "INSERT INTO t VALUES (1, 1)"
+    )
+    server.run(database.source())
+    server.capture("t")
+    server.run("CREATE MATERIALIZED VIEW types AS SELECT id, pg_typeof(v)::text FROM t")
+    database.run(retype(database, "v", "BIGINT"))
+    server.expect("TABLE types", [("1", "bigint")])
+
+
+def test_a_temporal_join_waits_for_writes_under_another_name(postgres, server):
+    shop(postgres)
+    server.run(postgres.source())
+    server.capture("items", "orders")
+    server.run(f"CREATE MATERIALIZED VIEW sold AS {LOOKUP}")
+    sell(postgres, [0])
+    postgres.run("ALTER TABLE items RENAME TO moved")
+    server.status("items", "streaming", "renamed")
+    sell_again = ["INSERT INTO items VALUES (1, 1)", "INSERT INTO orders VALUES (1, 1)"]
+    postgres.run("BEGIN", "ALTER TABLE moved RENAME TO items", *sell_again, "COMMIT")
+    server.expect("SELECT count(*) FROM sold", [("2",)])
+
+
+def test_a_new_feed_of_a_join_waits_for_a_copy(postgres, server):
+    shop(postgres)
+    server.run(postgres.source())
+    server.capture("items", "orders")
+    server.run(
+        "CREATE MATERIALIZED VIEW orphans AS SELECT count(*) FROM orders WHERE item NOT IN (SELECT id FROM items)"
+    )
+    server.status("items", "streaming")
+    server.status("orders", "streaming")
+    server.kill()
+    postgres.run(retype(postgres, "stock", "BIGINT", "items"))
+    sell(postgres, [1])
+    postgres.run("BEGIN", "LOCK items")
+    server.restart()
+    server.expect("TABLE orphans", [("1",)])
+    subscribe = "DECLARE feed CURSOR FOR SUBSCRIBE TO orphans"
+    server.run("SET statement_timeout = '2s'")
+    assert server.refusal(subscribe)[0] == "57014"
+    postgres.run("COMMIT")
+    server.run("RESET statement_timeout", subscribe)
+    [(*_, count)] = until(lambda: server.rows("FETCH 1 FROM feed"), bool)
+    assert count == "0"

@@ -144,12 +144,8 @@ impl StateWidening {
     }
 
     fn check(&mut self, old: Stage<'_>, new: Stage<'_>) -> Result<(), RewireObstacle> {
-        let refusal = || {
-            RewireObstacle::new(format!(
-                "the results of its {} may differ in the new types",
-                old.name
-            ))
-        };
+        let refusal =
+            || RewireObstacle::new("its results or its state may differ in the new types");
         let inputs = changes(&old.inputs, &new.inputs).ok_or_else(refusal)?;
         let outputs = changes(&[old.output], &[new.output]).ok_or_else(refusal)?;
         let widest = |of: &[TypeChange]| of.iter().copied().max().unwrap_or(TypeChange::None);

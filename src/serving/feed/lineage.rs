@@ -89,12 +89,12 @@ impl FeedLineage {
         self.gap_around(self.current.epoch()).map_or(self.current.epoch(), |gap| gap.start)
     }
 
-    /// The rows that a feed starts with: those before an open gap, if they are retained.
-    pub fn snapshot(&self) -> RelationReader {
+    /// The rows that a feed starts with: those before an open gap. `None` if they are not retained.
+    pub fn snapshot(&self) -> Option<RelationReader> {
         let newest = self.newest();
         let is_retained = self.first_epoch() <= newest
             && self.predecessors.iter().all(|(_, swap)| *swap <= newest);
-        if is_retained { self.reader_at(newest) } else { self.current.clone() }
+        is_retained.then(|| self.reader_at(newest))
     }
 
     /// The relation that had the rows at an epoch.

@@ -104,15 +104,15 @@ impl FeedRegistry {
             }
         };
         tail.begin().await?;
-        if let FeedStart::After(epoch) = from {
-            tail.advance_to(epoch).await?;
+        match from {
+            FeedStart::After(epoch) => tail.advance_to(epoch).await?,
+            FeedStart::Snapshot => tail.wait_for_snapshot().await?,
+            _ => {}
         }
         let updates = tail.watch();
         let lineage = tail.lineage()?;
-        let reader = match from {
-            FeedStart::Snapshot => lineage.snapshot(),
-            _ => lineage.current.clone(),
-        };
+        let earlier = lineage.snapshot().filter(|_| matches!(from, FeedStart::Snapshot));
+        let reader = earlier.unwrap_or_else(|| lineage.current.clone());
         let first = lineage.first_epoch();
         if let FeedStart::After(epoch) = from
             && self.view.catalog().is_abandoned(reader.desc().id, epoch)

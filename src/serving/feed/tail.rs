@@ -137,6 +137,21 @@ impl FeedTail {
         clock::timeout(FIRST_COMMIT_TIMEOUT, advance).await.unwrap_or(Ok(()))
     }
 
+    /// Waits while a snapshot would have rows that never existed.
+    pub(super) async fn wait_for_snapshot(&self) -> Result<()> {
+        loop {
+            // The catalog first: a hold that has ended is in the gaps.
+            let is_provisional = self.view.catalog().has_provisional_rows(self.relation());
+            let lineage = self.lineage()?;
+            match lineage.gap_around(lineage.current.epoch()) {
+                _ if lineage.snapshot().is_some() => return Ok(()),
+                Some(gap) if gap.end < Epoch::MAX => return self.advance_to(gap.end).await,
+                Some(_) if is_provisional => clock::sleep(POLL_INTERVAL).await,
+                _ => return Ok(()),
+            }
+        }
+    }
+
     /// The relation at its newest commit.
     pub(super) fn reader(&self) -> Result<RelationReader> {
         self.lineage().map(|lineage| lineage.current)

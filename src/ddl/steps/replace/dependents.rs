@@ -14,6 +14,8 @@ use eddyline_protocol::{
 use eddyline_session::prepared::BindEnvironment;
 use eddyline_session::session::Session;
 use eddyline_session::statement::SessionStatement;
+use eddyline_sql::bind::query::parse_query;
+use eddyline_sql::bind::references::calls;
 use eddyline_sql::statement::{
     BoundStatement, CreateRelation, DdlStep, NEW_RELATION, ReplaceRelations, ReplacementDefinition,
 };
@@ -239,6 +241,9 @@ impl ReplacementCatalogs {
         // Its definition must stay valid, and its owner must not gain rows without the privilege to
         // read them.
         let replanned = self.rebuild(session, old).map_err(|error| incompatible(old, &error))?;
+        if job.is_some() && self.names_changed_type(old) {
+            return Ok(Err(RewireObstacle::new("its query names the types of columns")));
+        }
         if visible_columns(&replanned.relation) != visible_columns(old) && job.is_none() {
             return Ok(Err(RewireObstacle::new("its columns change")));
         }
@@ -281,6 +286,22 @@ impl ReplacementCatalogs {
     ) -> KeepOutcome {
         let rewired = self.rewired(session, old, new.clone(), job);
         rewired.or_else(|obstacle| self.widened(session, old, new, job).unwrap_or(Err(obstacle)))
+    }
+
+    /// `pg_typeof` becomes a constant, so a plan does not show that it depends on a column.
+    fn names_changed_type(&self, reader: &Relation) -> bool {
+        let is_retyped = |(old, new): (&Relation, &Relation)| {
+            let mut columns = old.columns.iter().enumerate();
+            columns.any(|(at, of)| {
+                old.counterpart(at, new).is_some_and(|at| new.columns[at].ty != of.ty)
+            })
+        };
+        let inputs = reader.depends_on.iter().filter_map(|id| self.before.relations.get(id));
+        let inlined = inputs.filter(|input| !input.has_job()).map(AsRef::as_ref);
+        let mut queries = inlined.chain([reader]).filter_map(Relation::query);
+        reader.depends_on.iter().filter_map(|id| self.pair(*id)).any(is_retyped)
+            && queries
+                .any(|text| parse_query(text).is_ok_and(|query| calls(&*query, &["pg_typeof"])))
     }
 
     /// A domain or composite type that a job casts to, and whose constraints call the replaced

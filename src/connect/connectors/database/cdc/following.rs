@@ -125,6 +125,7 @@ impl CdcReader {
                     && layout.table != table.name
             }) {
                 table.invalidate(&TableInvalidation::Changed("writes under another name"));
+                self.has_schema_changes = true;
             }
         }
         layouts.into_iter().for_each(|layout| *layout.checked.get_or_init(|| ()));
