@@ -241,9 +241,6 @@ impl ReplacementCatalogs {
         // Its definition must stay valid, and its owner must not gain rows without the privilege to
         // read them.
         let replanned = self.rebuild(session, old).map_err(|error| incompatible(old, &error))?;
-        if job.is_some() && self.names_changed_type(old) {
-            return Ok(Err(RewireObstacle::new("its query names the types of columns")));
-        }
         if visible_columns(&replanned.relation) != visible_columns(old) && job.is_none() {
             return Ok(Err(RewireObstacle::new("its columns change")));
         }
@@ -284,6 +281,9 @@ impl ReplacementCatalogs {
         new: Relation,
         job: &Job,
     ) -> KeepOutcome {
+        if self.names_changed_type(old) {
+            return Err(RewireObstacle::new("its query names the types of columns"));
+        }
         let rewired = self.rewired(session, old, new.clone(), job);
         rewired.or_else(|obstacle| self.widened(session, old, new, job).unwrap_or(Err(obstacle)))
     }
