@@ -1,4 +1,6 @@
-"""Where a project's rows come from. Each input keeps a copy of them in the oracle."""
+"""Where a project's rows come from. Each input keeps a copy of them in the oracle, and
+has arrived when its `probes` give the same rows on both sides.
+"""
 
 import json
 from datetime import datetime, timedelta
@@ -16,6 +18,11 @@ class Captured:
     """
 
     tables = ("items", "orders", "reviews")
+    probes = (
+        "SELECT id, stock FROM items",
+        "SELECT id, amount FROM orders",
+        "SELECT item, stars FROM reviews",
+    )
 
     def __init__(self, world):
         self.world, self.upstream = world, world.upstream
@@ -67,7 +74,7 @@ class Captured:
 
 
 class Local:
-    tables = ("goals",)
+    tables, probes = ("goals",), ("TABLE goals",)
     DEFINITION = "CREATE TABLE goals (code int PRIMARY KEY, goal int)"
 
     def __init__(self, world):
@@ -91,7 +98,7 @@ class Local:
 class Topic:
     """Its times increase, so no row is late."""
 
-    tables = ("clicks",)
+    tables, probes = ("clicks",), ("SELECT id FROM clicks",)
 
     def __init__(self, world):
         self.world, self.broker = world, world.shared(Broker, world.folder / "broker")
@@ -117,7 +124,7 @@ class Topic:
 class Files:
     """No view reads `weight`, whose type is too narrow for a fraction."""
 
-    tables = ("visits",)
+    tables, probes = ("visits",), ("SELECT id FROM visits",)
 
     def __init__(self, world):
         self.world, self.folder = world, world.folder / "visits"

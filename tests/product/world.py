@@ -129,11 +129,23 @@ class World:
             return None
         return f"{consumer.name} lacks {list(expected - found)} and has {list(found - expected)}"
 
+    def is_behind(self, probe):
+        """A change that no view shows yet must not overtake one of another input."""
+        try:
+            ours, theirs = (
+                collections.Counter(numbers(of.rows(probe)))
+                for of in (self.server, self.oracle)
+            )
+            return ours != theirs
+        except psycopg.Error:
+            return True
+
     def settle(self):
         """Waits until all consumers are right, and follows the remedies that health names."""
         deadline, tried = time.monotonic() + self.patience, collections.Counter()
         while True:
-            differences = [
+            probes = [probe for one in self.inputs.values() for probe in one.probes]
+            differences = list(filter(self.is_behind, probes)) + [
                 found for one in self.consumers if (found := self.difference(one))
             ]
             faults = self.server.rows(
