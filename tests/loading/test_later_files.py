@@ -350,3 +350,11 @@ def test_a_view_does_not_dismiss_the_errors_of_its_table(server, folder):
     save(folder, "2.csv", "v\n0.5\n")
     rejects(server, 1)
     assert server.refusal("DISMISS ERRORS OF copied")[0] == "42809"
+
+
+def test_an_inferred_time_may_be_infinite(server, folder):
+    save(folder, "1.csv", "at\n2024-02-01 18:30\n")
+    watch(server, folder)
+    save(folder, "2.csv", "at\ninfinity\n-infinity\nepoch\n")
+    rejects(server, 1)
+    server.expect("SELECT count(*) FROM t WHERE NOT isfinite(at)", [("2",)])

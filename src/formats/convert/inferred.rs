@@ -91,7 +91,8 @@ impl DatumColumn {
             DataType::Date32 if text.contains(':') && has_time() => "timestamp",
             DataType::Time64(_) if loses_zone() || !starts_with_time(text) => "text",
             DataType::Date32 | DataType::Timestamp(..)
-                if !text.contains(|c: char| c.is_ascii_digit()) =>
+                if !text.contains(|c: char| c.is_ascii_digit())
+                    && is_other_than(["infinity", "-infinity"]) =>
             {
                 "text"
             }
