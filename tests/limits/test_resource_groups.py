@@ -91,12 +91,10 @@ def test_a_group_in_debt_answers_small_queries(secured):
     assert texts(ann, "SELECT 1") == [("1",)]
 
 
-def cpu_seconds(server):
-    def of(process):
-        with open(f"/proc/{process.pid}/stat") as stat:
-            return sum(map(int, stat.read().rpartition(")")[2].split()[11:13]))
-
-    return sum(map(of, server.processes)) / os.sysconf("SC_CLK_TCK")
+def cpu_seconds(process):
+    with open(f"/proc/{process.pid}/stat") as stat:
+        ticks = sum(map(int, stat.read().rpartition(")")[2].split()[11:13]))
+    return ticks / os.sysconf("SC_CLK_TCK")
 
 
 BUSY = {
@@ -117,10 +115,12 @@ def test_a_group_keeps_to_its_share_of_the_cores(secured, work):
     ann.pgconn.send_query(BUSY[work].encode())
 
     def share():
-        start, before = time.monotonic(), cpu_seconds(secured)
+        """That of the busiest node: each has its own, though here they share cores."""
+        start = time.monotonic()
+        before = {node: cpu_seconds(node) for node in secured.processes}
         time.sleep(3)
-        used = (cpu_seconds(secured) - before) / (time.monotonic() - start)
-        return used / len(os.sched_getaffinity(0))
+        used = max(cpu_seconds(node) - seconds for node, seconds in before.items())
+        return used / (time.monotonic() - start) / len(os.sched_getaffinity(0))
 
     limited = share()
     assert limited < 0.15
