@@ -390,7 +390,7 @@ def test_a_hot_join_key_is_named(server):
 
 @pytest.mark.full
 def test_a_join_that_outgrows_memory_is_quarantined_and_others_go_on(tmp_path):
-    server = Server(tmp_path / "server", EDDYLINE_MEMORY_LIMIT="512MiB")
+    server = Server(tmp_path / "server", EDDYLINE_MEMORY_LIMIT="256MiB")
     try:
         server.run(
             *TABLES,
@@ -412,6 +412,6 @@ def test_a_join_that_outgrows_memory_is_quarantined_and_others_go_on(tmp_path):
             lambda rows: '{"v":7} multiplies' in rows[0][0],
             90,
         )
-        assert server.resident_peak() < 1 << 30
+        assert server.resident_peak() < 1 << 29
     finally:
         server.kill()

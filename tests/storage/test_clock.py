@@ -81,8 +81,8 @@ def test_a_jump_that_was_accepted_can_be_undone(tmp_path):
     server.start(**settings)
     server.run("INSERT INTO events VALUES (0, '2000-01-01')")
     server.expect("SELECT count(*) FROM recent", [("0",)])
-    future = "SELECT count(*) > 0 FROM eddy_catalog.backups WHERE created_at > now() + interval '1 hour'"
-    time.sleep(1)
+    future = f"SELECT count(*) > 0 FROM eddy_catalog.backups WHERE created_at > timestamptz '{datetime.now(UTC)}' + interval '1 hour'"
+    server.expect(future, [("t",)])
     server.kill()
     clock.set(0)
     server.start(**settings)

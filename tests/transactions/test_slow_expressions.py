@@ -19,7 +19,7 @@ LARGE_CALLS = ", ".join(
 )
 STATEMENTS = {
     "check": "INSERT INTO checked SELECT 'xxxx' FROM generate_series(1, 3000)",
-    "like": "SELECT repeat('a', 20000 * id) LIKE '%' || repeat('a_', 2000) || 'b%' FROM t WHERE id = 1",
+    "like": "SELECT repeat('a', 100000 * id) LIKE '%' || repeat('a_', 2000) || 'b%' FROM t WHERE id = 1",
     "one value": "INSERT INTO checked VALUES (repeat('x', 12000))",
     "returning": f"INSERT INTO plain SELECT 'xxxx' FROM generate_series(1, 3000) RETURNING {SLOW}",
     "array containment": "SELECT array_fill(0, ARRAY[20000]) || id @> array_fill(id, ARRAY[20000]) FROM t WHERE id = 1",
