@@ -32,10 +32,8 @@ pub fn infer_schema<'a>(
             .any(|name| spec.encode_options.contains_key(*name))
         {
             let columns = registered_columns(spec).await?;
-            // JSON has dates as numbers, which an inferred column would refuse.
-            let is_typed = matches!(spec.encode.as_str(), "avro" | "protobuf");
             let is_stated = spec.encode_options.contains_key(INFERRED);
-            let marker = (is_typed && !is_stated).then(|| (INFERRED, "true".to_owned()));
+            let marker = (!is_stated).then(|| (INFERRED, "true".to_owned()));
             let options = marker.into_iter().collect();
             return Ok((
                 InferredSchema { columns, options, ..InferredSchema::default() },

@@ -42,6 +42,8 @@ struct ColumnSlot {
     absent: u64,
     /// The schema of one such record declared an optional field for the column.
     is_declared: bool,
+    /// How many of [`FieldSample::with_spare_fields`] had a field for it in their schema.
+    matched: u64,
 }
 
 impl ColumnSlot {
@@ -85,6 +87,7 @@ impl RowBatchBuilder {
             unused: Vec::new(),
             absent: 0,
             is_declared: false,
+            matched: 0,
         };
         RowBatchBuilder {
             schema: schema_of(definitions),
@@ -173,9 +176,11 @@ impl RowBatchBuilder {
             let absent = std::mem::take(&mut slot.absent);
             let is_filled = absent < sample.records;
             let is_declared = std::mem::take(&mut slot.is_declared);
+            let may_be_renamed = std::mem::take(&mut slot.matched) < sample.with_spare_fields;
             Some(ColumnUse {
                 name: name.as_deref()?,
-                absent: if is_declared { 0 } else { absent },
+                absent: if is_declared && !may_be_renamed { 0 } else { absent },
+                may_be_renamed,
                 is_filled: is_filled || is_declared,
                 has_default: slot.default.is_some(),
             })
@@ -316,13 +321,16 @@ impl<'a> RowBuilder<'a> {
         if self.only_key || !self.sample.is_due() {
             return;
         }
+        let has_spare_fields = u64::from(binding.0.iter().any(Vec::is_empty));
+        self.sample.with_spare_fields += has_spare_fields;
         for (name, uses) in fields.zip(&binding.0) {
             if uses.is_empty() {
                 self.sample.note_unused(name);
             }
-            uses.iter()
-                .filter(|one| one.path.is_empty())
-                .for_each(|one| self.slots[one.column].is_declared = true);
+            for one in uses {
+                self.slots[one.column].is_declared |= one.path.is_empty();
+                self.slots[one.column].matched += has_spare_fields;
+            }
         }
     }
 

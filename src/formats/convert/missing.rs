@@ -2,8 +2,9 @@
 //! `userId`.
 //!
 //! A record may leave any field out, so absence alone proves little. A column is reported at once
-//! if the records have a field with a similar name, or fill no column at all. Otherwise it is
-//! reported after many records without it. Each column is reported once.
+//! if the records have a field with a similar name, or fill no column at all, or if one schema has
+//! it and another has an unused field instead. Otherwise it is reported after many records without
+//! it. Each column is reported once.
 
 use super::RowBatchBuilder;
 use eddyline_protocol::ErrorRecord;
@@ -24,6 +25,8 @@ const MAX_NAME_BYTES: usize = 128;
 pub(super) struct FieldSample {
     /// The number of records, excluding deletes.
     pub records: u64,
+    /// The sampled records whose schema has a field that no column reads.
+    pub with_spare_fields: u64,
     /// Names of fields that no column reads.
     unused: BTreeSet<String>,
 }
@@ -49,6 +52,8 @@ pub(super) struct ColumnUse<'a> {
     pub name: &'a str,
     /// The number of records without it.
     pub absent: u64,
+    /// Some record's schema has no field for it, but one that no column reads.
+    pub may_be_renamed: bool,
     pub is_filled: bool,
     pub has_default: bool,
 }
@@ -141,9 +146,8 @@ impl MissingColumns {
             let similar = respelled.or_else(|| {
                 unused.iter().find(|(_, field)| absent.is_some() && is_typo(field, &name))
             });
-            if similar.is_some()
-                || !column.has_default && absent.is_some_and(|records| records >= enough)
-            {
+            let is_missing = absent.map_or(column.may_be_renamed, |records| records >= enough);
+            if similar.is_some() || is_missing && !column.has_default {
                 *state = ColumnState::Reported;
                 let message = message(
                     column,
