@@ -434,6 +434,7 @@ fn barriers_pass_under_load() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "needs a release build")]
 fn a_hop_with_credits_is_cheap() {
     super::runtime().block_on(async {
         let arbiters = Arc::new(crate::arbiters::ArbiterPool::start(2).unwrap());
