@@ -115,7 +115,8 @@ def test_a_snapshot_beside_a_writer_survives_a_kill(database, server, key):
             cursor.execute(
                 chance.choice([*changes, f"INSERT INTO t VALUES ('Y{step}', 0)"])
             )
-            if stop.wait(0.002):
+            # It slows down: no chunk is copied while the reader is far behind the log.
+            if stop.wait(0.002 * (1 + step // 500)):
                 return
 
     writer = threading.Thread(target=write)
