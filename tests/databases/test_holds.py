@@ -339,3 +339,24 @@ def test_a_new_feed_of_a_join_waits_for_a_copy(postgres, server):
     server.run("RESET statement_timeout", subscribe)
     [(*_, count)] = until(lambda: server.rows("FETCH 1 FROM feed"), bool)
     assert count == "0"
+
+
+def test_ddl_is_applied_once_after_a_kill_while_its_hold_begins(mysql, server):
+    mysql.run(
+        "CREATE TABLE t (id INT PRIMARY KEY, n INT)", "INSERT INTO t VALUES (1, 1)"
+    )
+    server.run(mysql.source())
+    server.capture("t")
+    server.run("CREATE MATERIALIZED VIEW v AS SELECT id FROM t", "WAIT")
+    server.kill()
+    server.start(EDDYLINE_FAILPOINTS="meta.before_write=sleep(200)")
+    until(lambda: server.notices("TABLE v"), "")
+    mysql.run("ALTER TABLE t ADD c DATE DEFAULT '2020-02-29' AFTER id")
+    until(lambda: "being copied" in server.notices("TABLE v"), True)
+    server.run("FLUSH")
+    server.kill()
+    mysql.run("ALTER TABLE t RENAME COLUMN c TO d", "ALTER TABLE t ADD c INT DEFAULT 7")
+    server.start()
+    columns = "SELECT column_name FROM information_schema.columns WHERE table_name = 't' ORDER BY 1"
+    server.expect(columns, [("c",), ("d",), ("id",), ("n",)])
+    server.follows(mysql, "SELECT id, n, c, d FROM t")

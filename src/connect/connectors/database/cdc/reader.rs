@@ -468,7 +468,16 @@ impl CdcReader {
         if !transaction.effects.statements.is_empty() {
             Box::pin(self.apply_statements(&transaction)).await?;
         }
-        if self.check_transaction(&transaction) || has_schema_changes {
+        let needs_holds = self.check_transaction(&transaction) || has_schema_changes;
+        let has_rows = transaction.rows.layouts().next().is_some() || self.partial.is_some();
+        if !transaction.effects.statements.is_empty() && !has_rows {
+            // A hold makes the tables' state durable. With the position before this transaction, a
+            // restart would apply its DDL a second time.
+            self.forward(transaction).await?;
+            self.end_transaction().await?;
+            return Box::pin(self.begin_holds()).await;
+        }
+        if needs_holds {
             Box::pin(self.begin_holds()).await?;
         }
         if self.is_large(&transaction) {
