@@ -5,9 +5,10 @@ use eddyline_env::clock;
 use eddyline_protocol::backfill::FailedJob;
 use eddyline_protocol::catalog::CatalogChange;
 use eddyline_protocol::database::split_schema;
+use eddyline_protocol::delay::DelayStage;
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::visibility::HIDDEN;
-use eddyline_protocol::{Catalog, JobStatus};
+use eddyline_protocol::{Catalog, FragmentGraph, FragmentHead, JobStatus};
 use eddyline_raft_meta::MetaRequest;
 use eddyline_serving::CancelToken;
 use eddyline_session::outcome::Notice;
@@ -19,6 +20,7 @@ use std::time::Duration;
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const FIRST_ROWS_TIMEOUT: Duration = Duration::from_millis(500);
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for a cancelled CREATE to roll back.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -89,22 +91,41 @@ pub(crate) async fn first_rows(session: &Session, id: ObjectId) {
     let _ = clock::timeout(FIRST_ROWS_TIMEOUT, shown).await;
 }
 
-/// Waits a little until a new job's reader has a position, so that it gets the messages that are
-/// published after its CREATE.
-pub(crate) async fn first_offsets(session: &Session, id: ObjectId) {
-    let started = async {
-        while !session
-            .frontend
-            .refreshed_cluster_stats()
-            .await
-            .sources()
-            .iter()
-            .any(|split| split.job == JobId::from(id))
-        {
+/// Makes the start positions of a new job's readers durable, so that it gets the messages that are
+/// published after its CREATE, even after a crash. Warns if that takes too long.
+pub(crate) async fn store_start_positions(
+    session: &Session,
+    id: ObjectId,
+    graph: &FragmentGraph,
+    cancel: &CancelToken,
+) -> Option<Notice> {
+    let specs = graph.fragments.iter().filter_map(|fragment| match &fragment.head {
+        FragmentHead::Source { spec, .. } => Some(spec),
+        _ => None,
+    });
+    let specs = specs.filter(|spec| eddyline_connect::starts_at_subscription(spec));
+    // Such a reader reports before its subscription is confirmed, and has a split only then.
+    let needs_split = specs.map(|spec| spec.acknowledges()).max()?;
+    let (job, mut have_started) = (JobId::from(id), false);
+    let waiting = async {
+        while cancel.reason().is_none() {
+            let stats = session.frontend.refreshed_cluster_stats().await;
+            let mut readers = stats.delays();
+            readers.retain(|delay| delay.job == job && delay.stage == DelayStage::Source);
+            have_started = !readers.is_empty() && readers.iter().all(|of| !of.is_lower_bound);
+            let mut splits = stats.sources();
+            splits.retain(|split| split.job == job);
+            let is_settled = have_started && !(needs_split && splits.is_empty());
+            if is_settled || splits.iter().any(|split| split.outage.is_some()) {
+                return;
+            }
             clock::sleep(POLL_INTERVAL).await;
         }
     };
-    clock::timeout(Duration::from_secs(5), started).await;
+    clock::timeout(START_TIMEOUT, waiting).await;
+    let is_stored = have_started && commit::flush(session, cancel).await.is_ok();
+    let message = "the start position is not stored yet; until it is, new messages may be skipped";
+    (!is_stored).then(|| Notice::warning("01000", message.to_owned()))
 }
 
 /// WAIT: for backfills, and for the snapshots of captured tables.

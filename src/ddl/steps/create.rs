@@ -194,12 +194,15 @@ impl DdlRun<'_> {
             // The predecessor has stopped reading, and its rows are committed.
             return commit::flush(session, cancel).await.map(|_| id);
         }
+        if let Some(graph) = create.graph.as_ref().filter(|_| predecessor.is_none()) {
+            self.notices.extend(jobs::store_start_positions(session, id, graph, cancel).await);
+        }
         self.wait_for_first_rows(create, id).await;
         Ok(id)
     }
 
     async fn wait_for_first_rows(&mut self, create: &CreateRelation, id: ObjectId) {
-        let (session, cancel, relation) = (&mut *self.session, self.cancel, &create.relation);
+        let (session, cancel) = (&mut *self.session, self.cancel);
         match &create.graph {
             // A constant view has no input that would trigger the next barrier.
             Some(graph) if graph.is_constant() => {
@@ -211,12 +214,6 @@ impl DdlRun<'_> {
                 );
             }
             Some(graph) if reads_generator(graph) => jobs::first_rows(session, id).await,
-            Some(_)
-                if relation.kind() == RelationKind::Table
-                    && relation.spec().is_some_and(eddyline_connect::starts_at_subscription) =>
-            {
-                jobs::first_offsets(session, id).await;
-            }
             Some(_) | None => {}
         }
     }
