@@ -288,3 +288,35 @@ def test_a_catalog_gives_no_access_to_the_servers_files(server, lake_catalog):
         f"CREATE SINK u AS SELECT 1 AS id {sink(type='upsert', primary_key='id', **lake_catalog.options())}",
     ]:
         assert server.refusal(statement)[0] == "42501"
+
+
+@pytest.mark.parametrize("request_by", ["option", "property"])
+def test_the_history_of_another_owner_expires_only_on_request(
+    server, lake_catalog, monkeypatch, request_by
+):
+    rows = pa.table({name: pa.array([0], pa.int32()) for name in ("id", "n")})
+    lake_catalog.client().create_namespace_if_not_exists("db")
+    table = lake_catalog.client().create_table("db.t", rows.schema)
+    month_ago = time.time() - 30 * 86_400
+    with monkeypatch.context() as patch:
+        patch.setattr(time, "time", lambda: month_ago)
+        for _ in range(6):
+            table.append(rows)
+
+    def old_snapshots():
+        times = [of.timestamp_ms for of in lake_catalog.table().snapshots()]
+        return times.count(int(month_ago * 1000))
+
+    start(server, lake_catalog, key="")
+    server.run("INSERT INTO t VALUES (1, 1)")
+    deliver(server)
+    assert old_snapshots() == 6
+    server.run("DROP SINK s")
+    options = {"type": "append-only"} | lake_catalog.options()
+    if request_by == "option":
+        options["enable_snapshot_expiration"] = "true"
+    else:
+        with lake_catalog.table().transaction() as change:
+            change.set_properties({"history.expire.max-snapshot-age-ms": "86400000"})
+    server.run(f"CREATE SINK s FROM t {sink(**options)}")
+    until(old_snapshots, 1)

@@ -14,6 +14,7 @@ use serde_json::json;
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
+const MAX_AGE: &str = "max-snapshot-age-ms";
 /// The specification's.
 const DEFAULT_MAX_AGE_MS: u64 = 5 * 86_400_000;
 /// Expiry reads all snapshots, so it waits until it removes one in so many.
@@ -48,20 +49,24 @@ async fn reachable(
     Ok(locations.into_iter().map(|location| (file_name(&location).to_owned(), location)).collect())
 }
 
+/// A retention setting of the main branch, or else of the table.
+fn retention(table: &TableMetadata, name: &str) -> Option<u64> {
+    let of_branch = table.refs.get("main").and_then(|main| main[name].as_u64());
+    of_branch.or(table.property(&format!("history.expire.{name}")))
+}
+
+/// Whether the table says how long its snapshots are kept.
+pub(super) fn has_retention(table: &TableMetadata) -> bool {
+    retention(table, MAX_AGE).is_some()
+}
+
 /// Tags stay, and so do other branches with their history.
 fn expired(table: &TableMetadata, policy: &MaintenancePolicy) -> Vec<TableSnapshot> {
-    let setting = |name: &str| {
-        table
-            .refs
-            .get("main")
-            .and_then(|main| main[name].as_u64())
-            .or(table.property(&format!("history.expire.{name}")))
-    };
     let max_age =
-        policy.max_snapshot_age_ms.or(setting("max-snapshot-age-ms")).unwrap_or(DEFAULT_MAX_AGE_MS);
+        policy.max_snapshot_age_ms.or(retention(table, MAX_AGE)).unwrap_or(DEFAULT_MAX_AGE_MS);
     let min_count = policy
         .min_snapshots
-        .unwrap_or(setting("min-snapshots-to-keep").unwrap_or(1) as usize)
+        .unwrap_or(retention(table, "min-snapshots-to-keep").unwrap_or(1) as usize)
         .max(1);
     let cutoff = clock::unix_millis().saturating_sub(max_age);
     let main = Vec::from_iter(table.ancestors(table.current()));

@@ -20,6 +20,11 @@ pub struct MaintenancePolicy {
     pub compacts: bool,
     /// Snapshots, and with them orphan files.
     pub expires: bool,
+    /// An option asks for expiry. Otherwise it needs a retention period in the table, which one
+    /// that a sink has created has.
+    pub requests_expiry: bool,
+    /// The same for orphan removal alone.
+    pub requests_orphan_removal: bool,
     pub max_snapshot_age_ms: Option<u64>,
     pub min_snapshots: Option<usize>,
     /// A younger file may belong to a commit in flight.
@@ -103,11 +108,14 @@ impl TableMaintenance {
         }
         let may_delete =
             self.policy.expires && table.metadata.property("gc.enabled").unwrap_or(true);
-        if may_delete && start >= self.next_expiry {
+        let expires =
+            may_delete && (self.policy.requests_expiry || cleanup::has_retention(&table.metadata));
+        if expires && start >= self.next_expiry {
             let outcome = cleanup::expire_snapshots(&mut table, &self.policy).await;
             report("expiry", &table, &mut self.next_expiry, outcome);
         }
-        if may_delete && start >= self.next_orphan_removal {
+        let removes_orphans = expires || may_delete && self.policy.requests_orphan_removal;
+        if removes_orphans && start >= self.next_orphan_removal {
             self.next_orphan_removal = start + self.policy.min_orphan_age.min(MAX_ORPHAN_INTERVAL);
             let outcome = cleanup::remove_orphans(&mut table, self.policy.min_orphan_age).await;
             report("orphan_removal", &table, &mut self.next_orphan_removal, outcome);

@@ -25,6 +25,11 @@ const DAY: Duration = Duration::from_secs(86_400);
 /// A table that the sink creates keeps its snapshots for so many commit intervals, which bounds its
 /// metadata.
 const KEPT_COMMITS: u32 = 1000;
+const EXPIRY_OPTIONS: [&str; 3] = [
+    "enable_snapshot_expiration",
+    "snapshot_expiration_max_age_millis",
+    "snapshot_expiration_retain_last",
+];
 
 struct IcebergSinkSpec {
     settings: TableSettings,
@@ -47,6 +52,8 @@ impl IcebergSinkSpec {
         let commit_interval =
             Duration::from_secs(options.number("commit_checkpoint_interval", 1, 60)?).min(DAY);
         let policy = MaintenancePolicy {
+            requests_expiry: EXPIRY_OPTIONS.iter().any(|name| spec.options.contains_key(*name)),
+            requests_orphan_removal: spec.options.contains_key("orphan_file_min_age"),
             compacts: options.flag("enable_compaction", true)?,
             expires: options.flag("enable_snapshot_expiration", true)?,
             max_snapshot_age_ms: options
