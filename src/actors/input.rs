@@ -148,6 +148,8 @@ pub struct SourceStats {
     /// The job's lag gauge, once the lag is known, and this shard's contribution.
     lag: Mutex<Option<(metrics::Gauge, f64)>>,
     outage: Mutex<Option<String>>,
+    /// See [`SourceBatch::delay_cause`].
+    pub(crate) delay_cause: Mutex<Option<String>>,
     pub(crate) times: Mutex<crate::delays::ReaderTimes>,
 }
 
@@ -167,6 +169,7 @@ impl SourceStats {
             splits: Mutex::default(),
             lag: Mutex::default(),
             outage: Mutex::default(),
+            delay_cause: Mutex::default(),
             times: Mutex::default(),
         }
     }

@@ -378,6 +378,7 @@ impl ShardTask {
                 }
                 if let ShardInput::Source(source) = &mut self.input {
                     source.stats.note_times(batch.unread_since_ms, batch.outage.is_some());
+                    *source.stats.delay_cause.lock() = batch.delay_cause;
                     source.advance(batch.offsets, batch.ends, batch.outage);
                     source.is_open = batch.is_open;
                     source.charge_backlog(rows, batch.is_caught_up);

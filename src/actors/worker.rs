@@ -13,7 +13,7 @@ use crate::sink_delivery::{AlterSink, OpenSink, SinkDetail, default_sink_opener}
 use crate::stats::{ShardDetail, add_to_job, get};
 use async_trait::async_trait;
 use eddyline_env::{simulation, spawn};
-use eddyline_protocol::codec::since;
+use eddyline_protocol::codec::{added_in, since};
 use eddyline_protocol::control::{
     BuildRequest, DmlChanges, DmlSink, ExecutorEvent, ShardExecutor, StatsByJob, WriteReceipt,
 };
@@ -113,6 +113,9 @@ pub struct SourceDetail {
     /// The error that currently blocks the reader.
     #[serde(deserialize_with = "since::<12, _, _>")]
     pub outage: Option<String>,
+    /// See [`eddyline_connect::SourceBatch::delay_cause`].
+    #[serde(serialize_with = "added_in::<27, _, _>", deserialize_with = "since::<27, _, _>")]
+    pub delay_cause: Option<String>,
 }
 
 /// Handle of a node's stream engine. Cheap to clone.
@@ -204,11 +207,13 @@ impl StreamWorker {
 
     /// Progress of every job in its source splits.
     pub fn sources(&self) -> Vec<SourceDetail> {
+        let is_upgrading = self.shard_registry.config().catalog.borrow().is_upgrading();
         let registry = self.shard_registry.entries();
         let mut details = Vec::new();
         for fragment in registry.fragments.values() {
             for (source, stats) in fragment.shards.iter().filter_map(|s| s.source.as_ref()) {
                 let (mut splits, outage) = (stats.splits(), stats.outage());
+                let delay_cause = stats.delay_cause.lock().clone().filter(|_| !is_upgrading);
                 if splits.is_empty() && outage.is_some() {
                     splits.insert(String::new(), Default::default());
                 }
@@ -219,6 +224,7 @@ impl StreamWorker {
                     offset: at.offset,
                     end: at.end,
                     outage: outage.clone(),
+                    delay_cause: delay_cause.clone(),
                 }));
             }
         }

@@ -234,6 +234,7 @@ impl SystemState for NodeSystemState {
             offset: s.offset,
             end: s.end,
             outage: s.outage,
+            delay_cause: s.delay_cause,
         };
         self.stats(StreamWorker::sources, |f| f.sources.clone()).into_iter().map(row).collect()
     }

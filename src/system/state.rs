@@ -160,6 +160,8 @@ pub struct SourceRow {
     pub end: Option<String>,
     /// Why the reader is retrying.
     pub outage: Option<String>,
+    /// What keeps it from reading data that exists.
+    pub delay_cause: Option<String>,
 }
 
 /// The delivery of one sink.

@@ -23,6 +23,10 @@ const LINK_BYTES: usize = 1024;
 /// The distance in messages within which a private reader picks a link to join at.
 const JOIN_DISTANCE: u64 = 200_000;
 
+/// The start of a note that identifies the log of the split after it. Offsets in different logs do
+/// not compare.
+pub(crate) const LOG_ID_NOTE: &str = "-log ";
+
 /// A reader that can stop at given offsets.
 #[async_trait]
 pub(crate) trait BoundedReader: SourceReader {
@@ -150,6 +154,11 @@ fn positions(offsets: &Offsets) -> impl Iterator<Item = (&String, &String)> {
     offsets.iter().filter(|(split, _)| !crate::is_note(split))
 }
 
+fn has_same_logs(one: &Offsets, other: &Offsets) -> bool {
+    let mut ids = one.iter().filter(|(note, _)| note.starts_with(LOG_ID_NOTE));
+    ids.all(|(note, id)| other.get(note).is_none_or(|other| other == id))
+}
+
 /// The total distance over all splits; `None` unless every split is at or before `to`.
 fn distance(from: &Offsets, to: &Offsets) -> Option<u64> {
     let mut sum = 0u64;
@@ -182,6 +191,7 @@ impl SharedReader {
             let last = chain.last.lock().clone();
             // Without offsets the start position is still unknown.
             if positions(&last.offsets).eq(positions(offsets))
+                && has_same_logs(&last.offsets, offsets)
                 && (last.batch.is_some() || !offsets.is_empty())
             {
                 let cursor = chain.join(last);
@@ -219,20 +229,25 @@ impl SharedReader {
         };
         drop(chains);
         let last = chain.last.lock().clone();
-        if distance(&self.offsets, &last.offsets).is_some_and(|d| d <= JOIN_DISTANCE) {
+        if distance(&self.offsets, &last.offsets).is_some_and(|d| d <= JOIN_DISTANCE)
+            && has_same_logs(&self.offsets, &last.offsets)
+        {
             reader.stop_at(&last.offsets);
             *goal = Some((chain, last));
         }
     }
 
     /// Joins the chain once the chosen link is reached.
-    fn try_join(&mut self) {
-        if let SharingMode::Private(_, Some((chain, link))) = &self.mode
-            && positions(&link.offsets).eq(positions(&self.offsets))
-        {
+    fn try_join(&mut self) -> Result<()> {
+        let SharingMode::Private(_, Some((chain, link))) = &self.mode else { return Ok(()) };
+        if !has_same_logs(&link.offsets, &self.offsets) {
+            // The reader would stop at the link's offsets, and never reach the link.
+            self.mode = SharingMode::Private((self.open)(&self.offsets)?, None);
+        } else if positions(&link.offsets).eq(positions(&self.offsets)) {
             let cursor = chain.join(link.clone());
             self.mode = SharingMode::Shared(chain.clone(), cursor);
         }
+        Ok(())
     }
 }
 
@@ -241,7 +256,7 @@ impl SourceReader for SharedReader {
     async fn next(&mut self, max_rows: usize) -> Result<Option<SourceBatch>> {
         loop {
             self.choose_join_point();
-            self.try_join();
+            self.try_join()?;
             match &mut self.mode {
                 SharingMode::Private(reader, _) => {
                     let batch = reader.next(max_rows).await?;

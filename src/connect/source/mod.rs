@@ -101,6 +101,8 @@ pub struct SourceBatch {
     /// When the oldest data that is still unread arrived, in Unix milliseconds. A batch is emitted
     /// when none is left.
     pub unread_since_ms: Option<u64>,
+    /// What keeps that data from being read, if it is not the reader's pace.
+    pub delay_cause: Option<String>,
     /// Per-split progress, for a source with a watermark.
     pub progress: ReadProgress,
     /// The next batch belongs to the same epoch, and is available without waiting for an external
@@ -126,6 +128,7 @@ impl SourceBatch {
             ends: Offsets::new(),
             outage: None,
             unread_since_ms: None,
+            delay_cause: None,
             progress: ReadProgress::default(),
             is_open: false,
             holds_watermark: false,

@@ -2,7 +2,7 @@
 
 use super::reason::{self, HealthReason};
 use crate::cdc::cdc_source_row;
-use crate::{BarrierRow, DomainRow, ShardRow, SystemState, is_paused};
+use crate::{BarrierRow, DomainRow, ShardRow, SourceRow, SystemState, is_paused};
 use eddyline_protocol::delay::{DelayStage, StageDelay};
 use eddyline_protocol::fault::RelationFault;
 use eddyline_protocol::{Catalog, Frontiers, JobStatus, StoreVersion};
@@ -48,6 +48,25 @@ impl HealthFinding {
 
     pub(super) fn with_error(self, error: Option<&String>) -> Self {
         HealthFinding { error: error.map(|error| (error.clone(), [self.object].into())), ..self }
+    }
+}
+
+/// What readers name as the cause of their backlog, by job and source.
+struct DelayCauses<'a>(BTreeMap<(JobId, ObjectId), &'a String>);
+
+impl<'a> DelayCauses<'a> {
+    fn of(splits: &'a [SourceRow]) -> Self {
+        let cause = |of: &'a SourceRow| Some(((of.job, of.source), of.delay_cause.as_ref()?));
+        DelayCauses(splits.iter().filter_map(cause).collect())
+    }
+
+    fn explain(&self, delay: &StageDelay, finding: HealthFinding) -> HealthFinding {
+        match self.0.get(&(delay.job, delay.relation)).copied() {
+            Some(cause) if finding.reason == reason::SOURCE_BACKLOG => {
+                HealthFinding { reason: reason::SOURCE_BLOCKED, ..finding.with_error(Some(cause)) }
+            }
+            _ => finding,
+        }
     }
 }
 
@@ -136,6 +155,7 @@ impl OwnFindings {
             .iter()
             .filter_map(|split| Some(((split.job, split.source), split.outage.as_ref()?)))
             .collect();
+        let causes = DelayCauses::of(&splits);
         let sinks: BTreeMap<_, _> =
             system.sinks().into_iter().map(|sink| (sink.job, sink)).collect();
         let stats = LazyCell::new(|| system.job_stats());
@@ -195,9 +215,8 @@ impl OwnFindings {
                 let since = delay.blocked_since_ms.or(delay.waiting_since_ms).unwrap_or(now);
                 finding(reason, since).with_error(error)
             });
-            for found in
-                blocked.into_iter().chain(delay.waiting_since_ms.map(|since| finding(slow, since)))
-            {
+            let waiting = delay.waiting_since_ms.map(|since| finding(slow, since));
+            for found in blocked.into_iter().chain(waiting.map(|of| causes.explain(&delay, of))) {
                 // A source without a job is as healthy as its worst reader.
                 if delay.stage == DelayStage::Source && !relation.has_job() {
                     self.add(relation.id, found.clone());

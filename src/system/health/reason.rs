@@ -57,6 +57,7 @@ reasons! {
     REJECTED_ROWS, "rejected_rows", Degraded, "has rejected input", "Find it in eddy_catalog.errors. Fix the cause and run REPLAY ERRORS, or run DISMISS ERRORS.";
     DROPPED_COLUMN, "dropped_column", Degraded, "reads a column that its source has dropped", "Replace it with a query without that column, or add the column at the source again.";
     SOURCE_BACKLOG, "source_backlog", Lagging, "has a backlog", "Raise source_rate_limit, or the parallelism of the jobs that read it.";
+    SOURCE_BLOCKED, "source_blocked", Lagging, "waits for an upstream writer", "Commit or abort its transaction, or wait until that times out.";
     SINK_BACKLOG, "sink_backlog", Lagging, "has undelivered changes", "Check the target's response time, and sink_rate_limit.";
     MODEL_SLOW, "model_slow", Lagging, "waits for a model", "Check the endpoint's response time and rate limit.";
     FUNCTION_BACKLOG, "function_backlog", Lagging, "has rows that waited for a function", "Wait until it has caught up, or make the function faster.";

@@ -1,9 +1,9 @@
 //! librdkafka clients and their settings. They reconnect indefinitely and report errors to a
 //! context.
 
+use super::KafkaConnection;
+use super::ends::PartitionEnds;
 use super::tokens::{KafkaHandle, TokenIssuer};
-use super::{KafkaConnection, TopicSelection};
-use crate::Offsets;
 use crate::network::expiring::with_renewal_error;
 use eddyline_env::clock::{self, Instant};
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
@@ -14,13 +14,16 @@ use rdkafka::config::{ClientConfig, FromClientConfigAndContext, RDKafkaLogLevel}
 use rdkafka::consumer::{BaseConsumer, ConsumerContext, StreamConsumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::producer::{BaseProducer, DeliveryResult, ProducerContext};
-use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Collects a client's errors, end offsets and delivery failures.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct KafkaClientContext(Arc<Mutex<ClientStatus>>);
+pub(crate) struct KafkaClientContext {
+    status: Arc<Mutex<ClientStatus>>,
+    metadata_events: Arc<AtomicU64>,
+}
 
 #[derive(Debug, Default)]
 struct ClientStatus {
@@ -32,8 +35,7 @@ struct ClientStatus {
     count: u64,
     /// When an error was last logged.
     logged: Option<Instant>,
-    /// End offsets by topic and partition.
-    ends: BTreeMap<(String, i32), i64>,
+    ends: Arc<PartitionEnds>,
     /// The first delivery failure.
     undelivered: Option<KafkaError>,
 }
@@ -43,20 +45,19 @@ const LOG_EVERY: Duration = Duration::from_secs(10);
 
 impl ClientContext for KafkaClientContext {
     fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
+        if facility == "METADATA" {
+            self.metadata_events.fetch_add(1, Ordering::Relaxed);
+            return;
+        }
         tracing::debug!(?level, facility, "kafka: {}", crate::common::redact::for_log(&message));
     }
 
     fn stats(&self, statistics: Statistics) {
-        let partitions =
-            statistics.topics.values().flat_map(|t| t.partitions.values().map(|p| (&t.topic, p)));
-        let ends = partitions
-            .filter(|(_, p)| p.partition >= 0 && p.ls_offset >= 0)
-            .map(|(topic, p)| ((topic.clone(), p.partition), p.ls_offset));
-        self.0.lock().ends.extend(ends);
+        Arc::make_mut(&mut self.status.lock().ends).update(&statistics, clock::unix_millis());
     }
 
     fn error(&self, error: KafkaError, reason: &str) {
-        let mut last = self.0.lock();
+        let mut last = self.status.lock();
         last.count += 1;
         let rejected = last
             .issuer
@@ -77,41 +78,41 @@ impl ClientContext for KafkaClientContext {
 impl KafkaClientContext {
     /// The last error.
     pub(crate) fn last(&self) -> Option<String> {
-        let status = self.0.lock();
+        let status = self.status.lock();
         status.token_error.as_ref().or(status.reason.as_ref()).cloned()
     }
 
     pub(super) fn set_token_error(&self, error: Option<String>) {
-        self.0.lock().token_error = error;
+        self.status.lock().token_error = error;
     }
 
     /// The number of errors so far.
     pub(crate) fn count(&self) -> u64 {
-        self.0.lock().count
+        self.status.lock().count
     }
 
-    /// The known end offsets.
-    pub(crate) fn ends(&self, topics: &TopicSelection) -> Offsets {
-        self.0
-            .lock()
-            .ends
-            .iter()
-            .map(|((topic, partition), end)| (topics.split(topic, *partition), end.to_string()))
-            .collect()
+    pub(super) fn ends(&self) -> Arc<PartitionEnds> {
+        self.status.lock().ends.clone()
+    }
+
+    /// Rises with each metadata response of a reader's [`consumer`], before that gives any message
+    /// which it has fetched since.
+    pub(super) fn metadata_events(&self) -> u64 {
+        self.metadata_events.load(Ordering::Relaxed)
     }
 
     pub(super) fn has_undelivered(&self) -> bool {
-        self.0.lock().undelivered.is_some()
+        self.status.lock().undelivered.is_some()
     }
 
     /// The first delivery failure since the last call.
     pub(crate) fn undelivered(&self) -> Option<KafkaError> {
-        self.0.lock().undelivered.take()
+        self.status.lock().undelivered.take()
     }
 
     /// An error of the client, with the reason that it gave.
     pub(crate) fn unavailable(&self, what: &str, error: &KafkaError) -> Error {
-        let cause = self.0.lock().token_error.clone().unwrap_or_else(|| error.to_string());
+        let cause = self.status.lock().token_error.clone().unwrap_or_else(|| error.to_string());
         let error =
             Error::new(ErrorKind::Unavailable, SqlState("08001"), format!("{what}: {cause}"));
         match self.last().filter(|reason| *reason != cause) {
@@ -128,7 +129,7 @@ impl ProducerContext for KafkaClientContext {
 
     fn delivery(&self, result: &DeliveryResult<'_>, _: ()) {
         if let Err((error, _)) = result {
-            let first = &mut self.0.lock().undelivered;
+            let first = &mut self.status.lock().undelivered;
             // A failure in a transaction purges the other messages, whose reports can come before
             // its own.
             if first.as_ref().is_none_or(|first| {
@@ -216,7 +217,9 @@ pub(super) fn create<C: KafkaHandle + FromClientConfigAndContext<KafkaClientCont
     config: &ClientConfig,
 ) -> Result<Arc<C>> {
     let status = ClientStatus { issuer: connection.issuer.clone(), ..ClientStatus::default() };
-    let created = config.create_with_context(KafkaClientContext(Arc::new(status.into())));
+    let context =
+        KafkaClientContext { status: Arc::new(status.into()), ..KafkaClientContext::default() };
+    let created = config.create_with_context(context);
     let client = Arc::new(created.map_err(|error| {
         crate::options::refused(format!("could not create a Kafka client: {error}"))
     })?);
@@ -242,7 +245,15 @@ pub(super) fn consumer_settings(
 
 /// A consumer without partitions. Requires a Tokio runtime.
 pub(crate) fn consumer(connection: &KafkaConnection, group: Option<&str>) -> Result<Arc<Consumer>> {
-    create(connection, consumer_settings(connection, group)?.set("statistics.interval.ms", "2000"))
+    let mut config = consumer_settings(connection, group)?;
+    // Only the debug log tells of metadata responses. It shares its queue with the messages.
+    config.set("statistics.interval.ms", "2000").set("debug", "metadata");
+    create(connection, config.set_log_level(RDKafkaLogLevel::Debug))
+}
+
+/// A client for questions about topics. It has no consumer group, so it needs no ACL on one.
+pub(super) fn metadata_client(connection: &KafkaConnection) -> Result<Arc<Consumer>> {
+    create(connection, &settings(connection, &CONSUMER)?)
 }
 
 impl KafkaHandle for Consumer {

@@ -1,9 +1,9 @@
-//! Fingerprints of consumed messages, which identify a partition's log. Offsets alone cannot detect
-//! a recreated topic.
+//! What identifies a partition's log: its topic's ID, and fingerprints of consumed messages. These
+//! also find a truncation, and recognize a copy of the log in another cluster.
 //!
-//! They are stored among the offsets as notes. With one topic their names and values are numbers,
-//! which release b363a0d ignores.
+//! They are stored among the offsets as notes.
 
+use crate::common::shared_reader::LOG_ID_NOTE;
 use crate::{Offsets, is_split_of};
 use rdkafka::Message;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -45,6 +45,7 @@ pub(super) struct LogFingerprint {
     pub(super) first: Option<MessageFingerprint>,
     /// The last one, and its time in milliseconds.
     pub(super) last: Option<(MessageFingerprint, i64)>,
+    pub(super) topic_id: Option<u128>,
 }
 
 fn name(split: &str, note: i64) -> String {
@@ -75,7 +76,9 @@ impl LogFingerprint {
                 .filter(|n| *n != 0)
                 .map(|n| MessageFingerprint { offset: (n >> 32) as u32, hash: n as u32 })
         };
-        LogFingerprint { first: mark(0), last: mark(1).zip(number(2)) }
+        let id = offsets.get(&format!("{LOG_ID_NOTE}{split}"));
+        let topic_id = id.and_then(|id| u128::from_str_radix(id, 16).ok());
+        LogFingerprint { first: mark(0), last: mark(1).zip(number(2)), topic_id }
     }
 
     pub(super) fn write(self, split: &str, offsets: &mut Offsets) {
@@ -84,6 +87,8 @@ impl LogFingerprint {
         offsets.extend(
             (0..).zip(numbers).map(|(note, number)| (name(split, note), number.to_string())),
         );
+        offsets
+            .extend(self.topic_id.map(|id| (format!("{LOG_ID_NOTE}{split}"), format!("{id:x}"))));
     }
 }
 
@@ -94,18 +99,16 @@ mod tests {
     #[test]
     fn marks_stay_with_their_partition() {
         let mark = MessageFingerprint { offset: u32::MAX, hash: 7 };
-        let (fingerprints, mut offsets) =
-            (LogFingerprint { first: None, last: Some((mark, 9)) }, Offsets::new());
+        let (fingerprints, mut offsets) = (
+            LogFingerprint { first: None, last: Some((mark, 9)), topic_id: Some(u128::MAX) },
+            Offsets::new(),
+        );
         fingerprints.write("5", &mut offsets);
         assert_eq!(
             (LogFingerprint::read(&offsets, "5"), LogFingerprint::read(&offsets, "4")),
             (fingerprints, LogFingerprint::default())
         );
-        assert!(
-            offsets.keys().all(|note| crate::is_note(note)
-                && is_own(note, 2, 3)
-                && note.parse::<i32>().is_ok())
-        );
+        assert!(offsets.keys().all(|note| crate::is_note(note) && is_own(note, 2, 3)));
         assert_eq!(mark.offset((3 << 32) + 5), (3 << 32) - 1);
     }
 }

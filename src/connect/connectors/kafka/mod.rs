@@ -4,34 +4,40 @@
 //! so each message is read exactly once without a consumer group.
 //!
 //! Reading order: this file and `connection` (options), [`client`] (librdkafka), `tokens` (OAuth
-//! and IAM), `topics`, `fingerprints` (log identity), [`partitions`] (start offsets), [`reader`],
-//! [`sink`].
+//! and IAM), `metadata`, `topics`, `fingerprints` (log identity), [`partitions`] (start offsets),
+//! `discovery`, `ends` (lag), [`reader`], [`sink`], `sink_check`.
 
 mod client;
 mod connection;
+mod describe_unsafe;
+mod discovery;
+mod ends;
 mod fingerprints;
 mod message;
+mod metadata;
 mod partitions;
 mod reader;
 mod send_window;
 mod sink;
+mod sink_check;
 mod token_unsafe;
 mod tokens;
 mod topics;
 
 use super::entry::{Connector, EMPTY_CONNECTOR, SOURCE, SinkConnector, SourceConnector};
 use connection::KafkaConnection;
+use metadata::AclOperation;
 use reader::KafkaReader;
-pub(crate) use sink::{KafkaSinkSpec, KafkaWriter, check_sink_connection};
+use sink::{KafkaSinkSpec, KafkaWriter};
 use topics::TopicSelection;
 
 use crate::common::shared_reader::{BoundedReader, SharedReader};
 use crate::messages::rows::MessageColumns;
 use crate::options::{OptionReader, invalid};
 use crate::{Offsets, ReaderStart};
-use eddyline_env::spawn;
 use eddyline_protocol::ConnectorSpec;
-use eddyline_types::{Error, Result};
+use eddyline_types::Result;
+use rdkafka::consumer::Consumer as _;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -137,20 +143,23 @@ fn start(options: &mut OptionReader<'_>) -> Result<StartupMode> {
     }
 }
 
-/// Checks that the brokers respond and have the named topics.
+/// Checks that the brokers respond, have the named topics and allow reading them.
 pub(crate) async fn count_topics(source: ConnectorSpec) -> Result<usize> {
     let spec = KafkaSpec::parse(&source)?;
     spec.columns.check_schema(&source).await?;
     spec.connection.check_token().await?;
-    let consumer = client::consumer(&spec.connection, None)?;
-    let asking = consumer.clone();
+    let client = client::metadata_client(&spec.connection)?;
+    let asking = client.clone();
     let grace_period = spec.connection.timeout(CONNECT_TIMEOUT);
-    let asked = spawn::blocking(move || {
-        Ok(spec.topics.partitions(&asking, spec.connection.timeout(partitions::TIMEOUT))?.len())
+    let asked = sink::blocking(move || {
+        let timeout = spec.connection.timeout(partitions::TIMEOUT);
+        let metadata = spec.topics.metadata(asking.client(), timeout)?;
+        metadata.check_acls(asking.client(), &[AclOperation::Read], timeout)?;
+        Ok(metadata.partitions.len())
     });
     tokio::select! {
-        answer = asked => answer.map_err(|e| Error::internal(format!("a question to Kafka ended: {e}")))?,
-        error = client::wait_for_persistent_error(&consumer, grace_period) => Err(error),
+        answer = asked => answer,
+        error = client::wait_for_persistent_error(&client, grace_period) => Err(error),
     }
 }
 
@@ -168,9 +177,7 @@ pub(super) const CONNECTOR: Connector = Connector {
     }),
     sink: Some(SinkConnector {
         validate: |spec| KafkaSinkSpec::parse(spec).map(drop),
-        check_connection: Some(|spec, _| {
-            Box::pin(async move { check_sink_connection(spec).await.map(|()| Vec::new()) })
-        }),
+        check_connection: Some(|spec, _| Box::pin(sink_check::check_sink_connection(spec))),
         open: Some(|opening| {
             Box::pin(async move { Ok(Box::new(KafkaWriter::open(opening).await?) as _) })
         }),

@@ -1,9 +1,9 @@
-//! Partition discovery and start offsets. These calls block.
+//! The start offsets of partitions. These calls block.
 
 use super::client::{Consumer, KafkaClientContext, consumer_settings, create};
 use super::fingerprints::{LogFingerprint, MessageFingerprint};
 use super::{KafkaSpec, StartupMode};
-use eddyline_types::{Error, Result, SqlState};
+use eddyline_types::{Error, Result};
 use rdkafka::Message;
 use rdkafka::consumer::BaseConsumer;
 use rdkafka::consumer::Consumer as _;
@@ -33,23 +33,6 @@ pub(crate) struct StartOffset {
     pub(super) fingerprints: LogFingerprint,
 }
 
-/// The partitions of a topic.
-pub(crate) fn list(consumer: &Consumer, topic: &str, timeout: Duration) -> Result<Vec<i32>> {
-    let answer = consumer
-        .fetch_metadata(Some(topic), timeout)
-        .map_err(|e| consumer.context().unavailable("Kafka cannot be reached", &e))?;
-    let found = answer.topics().iter().find(|t| t.name() == topic);
-    let partitions: Vec<i32> = found.iter().flat_map(|t| t.partitions()).map(|p| p.id()).collect();
-    if partitions.is_empty() {
-        let why = found
-            .and_then(|t| t.error())
-            .map(|e| rdkafka::types::RDKafkaErrorCode::from(e).to_string());
-        let error = Error::user(SqlState("42704"), format!("topic \"{topic}\" cannot be read"));
-        return Err(error.with_detail(why.unwrap_or_else(|| "It does not exist.".into())));
-    }
-    Ok(partitions)
-}
-
 /// A partition that was read before.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SavedOffset {
@@ -65,6 +48,8 @@ struct PartitionProbe {
     /// Whether the fingerprinted messages are unchanged; `None` if unknown.
     first: Option<bool>,
     last: Option<bool>,
+    /// The same for the topic's ID.
+    id: Option<bool>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -78,13 +63,18 @@ enum LogContinuity {
     Replaced,
 }
 
-fn verdict(saved: i64, PartitionProbe { low, high, first, last }: PartitionProbe) -> LogContinuity {
+fn verdict(saved: i64, probe: PartitionProbe) -> LogContinuity {
+    let PartitionProbe { low, high, first, last, id } = probe;
+    // A mirror in another cluster has another ID, and the same messages at the same offsets.
+    if id == Some(false) && (last != Some(true) || first == Some(false)) {
+        return LogContinuity::Replaced;
+    }
     match (saved > high || last == Some(false), first) {
         (false, _) if saved < low => LogContinuity::Expired,
         (false, _) => LogContinuity::Intact,
         (true, Some(true)) => LogContinuity::Truncated,
         // A new log starts at 0.
-        (true, None) if low > 0 => LogContinuity::Truncated,
+        (true, None) if low > 0 || id == Some(true) => LogContinuity::Truncated,
         (true, _) => LogContinuity::Replaced,
     }
 }
@@ -93,7 +83,7 @@ fn verdict(saved: i64, PartitionProbe { low, high, first, last }: PartitionProbe
 pub(super) fn start_offsets(
     consumer: &Consumer,
     spec: &KafkaSpec,
-    topic: &str,
+    (topic, topic_id): (&str, Option<u128>),
     wanted: &[(i32, Option<SavedOffset>)],
     start: &StartupMode,
 ) -> Result<Vec<StartOffset>> {
@@ -110,8 +100,10 @@ pub(super) fn start_offsets(
         &ends,
         saved().filter_map(|(partition, at)| Some((partition, at.offset, at.fingerprints.last?.0))),
     )?;
+    let has_same_id = |at: &SavedOffset| Some(at.fingerprints.topic_id? == topic_id?);
     let is_suspect = |(partition, at): &(i32, SavedOffset)| {
-        at.offset > ends[partition].1 || last.get(partition) == Some(&false)
+        at.offset > ends[partition].1
+            || [last.get(partition).copied(), has_same_id(at)].contains(&Some(false))
     };
     let first = compare(
         spec,
@@ -129,6 +121,7 @@ pub(super) fn start_offsets(
             high,
             first: first.get(&partition).copied(),
             last: last.get(&partition).copied(),
+            id: saved.as_ref().and_then(has_same_id),
         };
         let log = PartitionLog { consumer, topic, partition, probe, timeout };
         start_offsets.push(match saved {
@@ -136,23 +129,30 @@ pub(super) fn start_offsets(
             None => log.begin(start)?,
         });
     }
-    // Until a message is read, the one before the start identifies the log. It is no reason to
-    // start later.
-    let unmarked = start_offsets.iter().zip(wanted).filter(|(_, (_, saved))| saved.is_none());
-    let skipped = fetch(
-        spec,
-        topic,
-        &ends,
-        unmarked.map(|(start, _)| (start.partition, start.offset - 1)),
-        timeout,
-    )
-    .unwrap_or_default();
+    let unmarked = start_offsets.iter_mut().zip(wanted).filter(|(_, (_, saved))| saved.is_none());
+    mark_skipped(spec, topic, &ends, unmarked.map(|(start, _)| start).collect());
     for start in &mut start_offsets {
-        if let Some(last) = skipped.get(&start.partition) {
-            start.fingerprints = LogFingerprint { first: Some(last.0), last: Some(*last) };
-        }
+        start.fingerprints.topic_id = topic_id.or(start.fingerprints.topic_id);
     }
     Ok(start_offsets)
+}
+
+/// Until a message is read, the one before the start identifies the log. A failure to fetch it is
+/// no reason to start later.
+fn mark_skipped(
+    spec: &KafkaSpec,
+    topic: &str,
+    ends: &BTreeMap<i32, (i64, i64)>,
+    starts: Vec<&mut StartOffset>,
+) {
+    let before = starts.iter().map(|start| (start.partition, start.offset - 1));
+    let skipped = fetch(spec, topic, ends, before, spec.connection.timeout(TIMEOUT));
+    let skipped = skipped.unwrap_or_default();
+    for start in starts {
+        if let Some(last) = skipped.get(&start.partition) {
+            (start.fingerprints.first, start.fingerprints.last) = (Some(last.0), Some(*last));
+        }
+    }
 }
 
 /// A partition as the broker has it now.
@@ -406,10 +406,25 @@ mod tests {
             (5, 10, None, None, LogContinuity::Truncated),
         ] {
             assert_eq!(
-                verdict(20, PartitionProbe { low, high, first, last }),
+                verdict(20, PartitionProbe { low, high, first, last, id: None }),
                 wanted,
                 "{low} {high} {first:?} {last:?}"
             );
+        }
+    }
+
+    #[test]
+    fn another_id_is_another_log_unless_the_messages_are_the_same() {
+        for (high, first, last, id, wanted) in [
+            (40, None, None, false, LogContinuity::Replaced),
+            (40, Some(false), Some(true), false, LogContinuity::Replaced),
+            (10, Some(true), None, false, LogContinuity::Replaced),
+            (40, Some(true), Some(true), false, LogContinuity::Intact),
+            (40, None, None, true, LogContinuity::Intact),
+            (10, None, None, true, LogContinuity::Truncated),
+        ] {
+            let probe = PartitionProbe { low: 0, high, first, last, id: Some(id) };
+            assert_eq!(verdict(20, probe), wanted, "{probe:?}");
         }
     }
 }

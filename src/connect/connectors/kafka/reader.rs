@@ -4,10 +4,12 @@
 //! are discovered at startup, every few seconds, and after a client error. Each resumes at its
 //! offset, or at the log's current start with an error record for the gap.
 
-use super::client::{Consumer, consumer};
+use super::client::{Consumer, consumer, metadata_client};
+use super::discovery::{DiscoveredPartitions, Discovery, DiscoveryRequest};
+use super::ends::{PartitionEnd, PartitionEnds};
 use super::fingerprints::{self, LogFingerprint, MessageFingerprint};
 use super::message::{KafkaMessage, position};
-use super::partitions::{SavedOffset, StartOffset, TIMEOUT, start_offsets};
+use super::partitions::{SavedOffset, StartOffset};
 use super::topics::{PartitionKey, TopicNumbers, TopicSelection};
 use super::{KafkaSpec, StartupMode};
 use crate::common::shared_reader::BoundedReader;
@@ -16,14 +18,13 @@ use crate::messages::rows::{MessageOutcome, MessageRows};
 use crate::{Offsets, ReaderStart, SourceBatch, SourceReader, error_at, is_note, is_split_of};
 use async_trait::async_trait;
 use eddyline_env::clock::{self, Instant};
-use eddyline_env::spawn;
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::error_record::MAX_RECORDS_PER_EPOCH;
 use eddyline_protocol::watermark::ReadProgress;
 use eddyline_types::{Error, Result, SqlState};
 use futures::{FutureExt, StreamExt};
 use rdkafka::Message;
-use rdkafka::consumer::{CommitMode, Consumer as _, MessageStream};
+use rdkafka::consumer::{Consumer as _, MessageStream};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
 use rdkafka::message::{BorrowedMessage, OwnedMessage};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
@@ -42,11 +43,12 @@ const BATCH_BYTES: usize = 8 << 20;
 /// any pause.
 const TURNOVER_ROWS: usize = 1_000_000;
 
-struct PartitionDiscovery {
-    /// The partitions of all shards, by topic.
-    all: BTreeMap<String, Vec<i32>>,
-    /// Those to assign, with their topics.
-    found: Vec<(String, StartOffset)>,
+/// What a message waits for before it is decoded.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Awaited {
+    Schema(u32),
+    /// A [discovery](super::discovery) that compares its topic's ID.
+    TopicId,
 }
 
 /// One shard's Kafka consumer and its offsets.
@@ -57,12 +59,19 @@ pub(crate) struct KafkaReader {
     topics: TopicNumbers,
     rows: MessageRows,
     consumer: Option<Arc<Consumer>>,
+    metadata_client: Option<Arc<Consumer>>,
+    /// The IDs that topics have had since `consumer` was created.
+    topic_ids: BTreeMap<String, u128>,
+    /// See [`DiscoveredPartitions::metadata_events`].
+    checked_events: u64,
+    /// The last fetch was denied.
+    was_denied: bool,
     /// The next offset of each partition.
     positions: BTreeMap<PartitionKey, SavedOffset>,
     /// The assigned partitions, with their last emitted offsets.
     assigned: BTreeMap<PartitionKey, i64>,
     changed: Offsets,
-    discovery: InFlightRequest<Result<PartitionDiscovery>>,
+    discovery: InFlightRequest<Result<Discovery>>,
     is_discovering: bool,
     has_discovered: bool,
     discover_at: Instant,
@@ -71,9 +80,13 @@ pub(crate) struct KafkaReader {
     has_begun: bool,
     /// Exclusive stop offsets.
     bound: BTreeMap<PartitionKey, i64>,
-    /// A message that waits for its schema.
-    held: Option<(OwnedMessage, u32)>,
+    held: Option<(OwnedMessage, Awaited)>,
+    /// Why nothing can be read.
     outage: Option<String>,
+    /// See [`DiscoveredPartitions::leaderless`].
+    leaderless: Option<String>,
+    /// The consumer's, as of the last batch or idle period.
+    ends: Arc<PartitionEnds>,
     /// The end offsets and outage reported in the last batch.
     reported: (Offsets, Option<String>),
     /// For a source with a watermark: the partitions of the buffered rows.
@@ -131,6 +144,10 @@ impl KafkaReader {
             index: start.index,
             count: start.count,
             consumer: None,
+            metadata_client: None,
+            topic_ids: BTreeMap::new(),
+            checked_events: 0,
+            was_denied: false,
             positions,
             assigned: BTreeMap::new(),
             changed: Offsets::new(),
@@ -142,6 +159,8 @@ impl KafkaReader {
             bound: BTreeMap::new(),
             held: None,
             outage: None,
+            leaderless: None,
+            ends: Arc::default(),
             reported: Default::default(),
             runs: source.has_watermark.then(Vec::new),
             undrained: Some(0),
@@ -165,54 +184,67 @@ impl KafkaReader {
 
     /// Starts discovering unassigned partitions and their start offsets.
     fn discover(&mut self) -> Result<()> {
-        let (consumer, spec, index, count) =
-            (self.consumer()?, self.spec.clone(), self.index, self.count);
-        let (positions, assigned) = (self.positions.clone(), self.assigned.clone());
-        let start = if self.has_begun { StartupMode::Earliest } else { spec.start.clone() };
-        let mut topics = self.topics.clone();
-        let ask = move || {
-            if spec.group.is_some() {
-                commit_group_offsets(&consumer, &topics, &positions);
-            }
-            let all = spec.topics.partitions(&consumer, spec.connection.timeout(TIMEOUT))?;
-            let mut found = Vec::new();
-            for (topic, partitions) in &all {
-                let own = partitions.iter().filter(|partition| {
-                    is_split_of(&spec.topics.split(topic, **partition), index, count)
-                });
-                let new = own
-                    .map(|partition| topics.key(|| topic, *partition))
-                    .filter(|key| !assigned.contains_key(key));
-                let wanted = Vec::from_iter(new.map(|key| (key.1, positions.get(&key).copied())));
-                found.extend(
-                    start_offsets(&consumer, &spec, topic, &wanted, &start)?
-                        .into_iter()
-                        .map(|start| (topic.clone(), start)),
-                );
-            }
-            Ok(PartitionDiscovery { all, found })
+        let metadata_client = match &self.metadata_client {
+            Some(client) => client.clone(),
+            None => self.metadata_client.insert(metadata_client(&self.spec.connection)?).clone(),
+        };
+        let request = DiscoveryRequest {
+            spec: self.spec.clone(),
+            consumer: self.consumer()?,
+            metadata_client,
+            shard: (self.index, self.count),
+            topics: self.topics.clone(),
+            positions: self.positions.clone(),
+            assigned: self.assigned.keys().copied().collect(),
+            start: if self.has_begun { StartupMode::Earliest } else { self.spec.start.clone() },
+            topic_ids: self.topic_ids.clone(),
+            checks_acls: self.was_denied,
         };
         self.is_discovering = true;
-        self.discovery.start("look for partitions", || async move {
-            spawn::blocking(ask)
-                .await
-                .unwrap_or_else(|e| Err(Error::internal(format!("a question to Kafka ended: {e}"))))
-        });
+        self.discovery.start("look for partitions", || request.run());
         Ok(())
+    }
+
+    fn finish_discovery(&mut self, discovery: Result<Discovery>) -> Result<()> {
+        self.is_discovering = false;
+        self.outage = discovery.as_ref().err().map(Error::to_string);
+        self.discover_at = clock::now() + DISCOVERY_INTERVAL;
+        match discovery {
+            Ok(Discovery::Partitions(partitions)) => self.assign_partitions(partitions),
+            Ok(Discovery::Recreated) => {
+                self.reset_assignment()?;
+                (self.consumer, self.checked_events, self.ends) = (None, 0, Arc::default());
+                self.topic_ids.clear();
+                Ok(())
+            }
+            Err(error) => {
+                tracing::warn!(topics = ?self.spec.topics, error = crate::common::redact::for_log(&error), "kafka: trying again");
+                // A deleted topic may be recreated with a different log.
+                self.reset_assignment()
+            }
+        }
+    }
+
+    /// Stores the ID beside the offsets of partitions that were assigned without one.
+    fn adopt_topic_ids(&mut self, ids: BTreeMap<String, u128>) {
+        self.topic_ids.extend(ids);
+        for (key, emitted) in &mut self.assigned {
+            let Some(saved) = self.positions.get_mut(key) else { continue };
+            let id = self.topic_ids.get(self.topics.topic(key));
+            if let (None, Some(id)) = (saved.fingerprints.topic_id, id) {
+                (saved.fingerprints.topic_id, *emitted) = (Some(*id), -1);
+            }
+        }
     }
 
     /// Assigns discovered partitions. Their offsets are emitted in a batch, so that a restart does
     /// not choose them again.
-    fn assign_partitions(&mut self, found: Result<PartitionDiscovery>) -> Result<()> {
-        self.is_discovering = false;
-        self.outage = found.as_ref().err().map(Error::to_string);
-        self.discover_at =
-            clock::now() + if found.is_ok() { DISCOVERY_INTERVAL } else { RETRY_AFTER };
-        let Ok(PartitionDiscovery { all, found }) = found else {
-            tracing::warn!(topics = ?self.spec.topics, error = self.outage.as_ref().map(|e| crate::common::redact::for_log(e)), "kafka: trying again");
-            // A deleted topic may be recreated with a different log.
-            return self.reset_assignment();
-        };
+    fn assign_partitions(&mut self, partitions: DiscoveredPartitions) -> Result<()> {
+        let DiscoveredPartitions { all, found, topic_ids, leaderless, metadata_events } =
+            partitions;
+        (self.leaderless, self.checked_events, self.was_denied) =
+            (leaderless, metadata_events, false);
+        self.adopt_topic_ids(topic_ids);
         if self.assigned.keys().any(|key| !all.contains_key(self.topics.topic(key))) {
             return self.reset_assignment();
         }
@@ -274,6 +306,7 @@ impl KafkaReader {
     fn reset_assignment(&mut self) -> Result<()> {
         // Keep the progress so far, wherever reading resumes.
         self.note_progress();
+        self.held = None;
         let mut list = TopicPartitionList::new();
         for partition in std::mem::take(&mut self.assigned).into_keys() {
             list.add_partition(self.topics.topic(&partition), partition.1);
@@ -343,6 +376,7 @@ impl KafkaReader {
             saved.fingerprints = LogFingerprint {
                 first: saved.fingerprints.first.or(Some(mark)),
                 last: Some((mark, message.timestamp().to_millis().unwrap_or(0))),
+                ..saved.fingerprints
             };
         }
     }
@@ -359,16 +393,20 @@ impl KafkaReader {
         // fingerprinted.
         let (mut next, mut bytes, mut newest, mut failure) =
             (Some(first), 0, None::<BorrowedMessage<'c>>, None);
-        let mut run = None;
+        let (mut run, consumer) = (None, self.consumer()?);
         while let Some(message) = next {
             let mut is_full = false;
             match message.map(|message| (self.topics.of_message(&message), message)) {
                 Ok((key, message))
                     if self.bound.get(&key).is_some_and(|end| message.offset() >= *end) => {}
+                Ok((_, message)) if self.may_have_other_id(&consumer) => {
+                    self.held = Some((message.detach(), Awaited::TopicId));
+                    break;
+                }
                 Ok((key, message)) => {
                     let taken = self.take(&message);
                     if let MessageOutcome::NeedsSchema(id) = taken {
-                        self.held = Some((message.detach(), id));
+                        self.held = Some((message.detach(), Awaited::Schema(id)));
                         break;
                     }
                     (self.outage, is_full, bytes) = (
@@ -395,10 +433,21 @@ impl KafkaReader {
         self.note_progress();
         let Some(error) = failure else { return Ok(()) };
         tracing::warn!(topics = ?self.spec.topics, error = crate::common::redact::for_log(&error), "kafka: reading starts over");
-        self.outage = Some(
-            self.consumer()?.context().unavailable("Kafka cannot be read", &error).to_string(),
-        );
+        self.outage =
+            Some(consumer.context().unavailable("Kafka cannot be read", &error).to_string());
+        self.was_denied |=
+            error.rdkafka_error_code() == Some(RDKafkaErrorCode::TopicAuthorizationFailed);
         self.reset_assignment()
+    }
+
+    /// Whether the consumer may have moved on to a recreated topic.
+    fn may_have_other_id(&self, consumer: &Consumer) -> bool {
+        !self.topic_ids.is_empty() && consumer.context().metadata_events() != self.checked_events
+    }
+
+    /// Why some partition cannot be read.
+    fn stall(&self) -> Option<String> {
+        self.outage.clone().or_else(|| self.leaderless.clone()).or_else(|| self.ends.unreachable())
     }
 
     fn note_outage(&mut self, error: &KafkaError) {
@@ -421,9 +470,13 @@ impl KafkaReader {
             return;
         }
         self.outage = None;
+        self.take_held();
+    }
+
+    fn take_held(&mut self) {
         let Some((message, _)) = self.held.take() else { return };
         match self.take(&message) {
-            MessageOutcome::NeedsSchema(id) => self.held = Some((message, id)),
+            MessageOutcome::NeedsSchema(id) => self.held = Some((message, Awaited::Schema(id))),
             MessageOutcome::Done | MessageOutcome::Last => self.pass(&message),
         }
         self.note_progress();
@@ -434,16 +487,11 @@ impl KafkaReader {
     fn skip_transaction_markers(&mut self, consumer: &Consumer) {
         for found in consumer.position().iter().flat_map(TopicPartitionList::elements) {
             let partition = self.topics.key(|| found.topic(), found.partition());
-            let split = self.topics.split(&partition);
-            let is_known =
-                self.assigned.contains_key(&partition) && self.reported.0.contains_key(&split);
-            if let (Offset::Offset(offset), Some(saved)) =
-                (found.offset(), self.positions.get_mut(&partition).filter(|_| is_known))
+            let end = self.end(&partition).filter(|_| self.assigned.contains_key(&partition));
+            if let (Offset::Offset(offset), Some(saved), Some(end)) =
+                (found.offset(), self.positions.get_mut(&partition), end)
             {
-                let end = self.reported.0[&split]
-                    .parse()
-                    .unwrap_or(0)
-                    .min(self.bound.get(&partition).copied().unwrap_or(i64::MAX));
+                let end = end.stable.min(self.bound.get(&partition).copied().unwrap_or(i64::MAX));
                 // Only up to the end offset: a position from before a reassignment may be stale.
                 if offset == end || self.bound.get(&partition) == Some(&end) && offset > end {
                     saved.offset = saved.offset.max(end);
@@ -465,11 +513,30 @@ impl KafkaReader {
         }
     }
 
-    fn ends(&self) -> Offsets {
-        self.consumer
-            .as_ref()
-            .map(|consumer| consumer.context().ends(&self.spec.topics))
-            .unwrap_or_default()
+    fn end(&self, partition: &PartitionKey) -> Option<PartitionEnd> {
+        self.ends.ends.get(&(self.topics.topic(partition).to_owned(), partition.1)).copied()
+    }
+
+    fn refresh_ends(&mut self) {
+        self.ends = self.consumer.as_ref().map(|of| of.context().ends()).unwrap_or_default();
+    }
+
+    fn high_watermarks(&self) -> Offsets {
+        let ends = self.ends.ends.iter();
+        ends.map(|((topic, of), end)| (self.spec.topics.split(topic, *of), end.high.to_string()))
+            .collect()
+    }
+
+    /// The oldest open transaction that the reader has reached: since when it is known, its
+    /// partition, and its first offset.
+    fn blocking_transaction(&self) -> Option<(u64, PartitionKey, i64)> {
+        let blocking = self.assigned.keys().filter_map(|partition| {
+            let (end, offset) = (self.end(partition)?, self.positions.get(partition)?.offset);
+            // The offset before it may be a transaction marker.
+            let is_reached = (offset..=offset + 1).contains(&end.stable);
+            Some((end.open_since_ms.filter(|_| is_reached)?, *partition, end.stable))
+        });
+        blocking.min()
     }
 
     fn is_caught_up(&self) -> bool {
@@ -481,7 +548,7 @@ impl KafkaReader {
 
     /// See [`SourceBatch::unread_since_ms`]. The last message read from a partition stands for the
     /// next one.
-    fn unread_since(&mut self, ends: &Offsets) -> Option<u64> {
+    fn unread_since(&mut self) -> Option<u64> {
         const MAX_CLOCK_SKEW_MS: u64 = 1000;
         let now = clock::unix_millis();
         let behind_since = self.behind_since_ms.unwrap_or(now);
@@ -496,9 +563,7 @@ impl KafkaReader {
         };
         // The last offset may be a transaction marker.
         let is_behind = |(partition, saved): &(&PartitionKey, &SavedOffset)| {
-            ends.get(&self.topics.split(partition))
-                .and_then(|end| end.parse::<i64>().ok())
-                .is_some_and(|end| saved.offset + 1 < end)
+            self.end(partition).is_some_and(|end| saved.offset + 1 < end.stable)
         };
         let own =
             self.positions.iter().filter(|(partition, _)| self.assigned.contains_key(partition));
@@ -506,13 +571,14 @@ impl KafkaReader {
             .clone()
             .filter(is_behind)
             .map(|(_, saved)| time(saved).unwrap_or(behind_since))
+            .chain(self.blocking_transaction().map(|(since, ..)| since))
             .min();
         // End offsets are a few seconds old, but the client's queue shows a burst at once.
         let queued =
             || own.filter_map(|(_, saved)| time(saved)).max().filter(|_| self.undrained > Some(1));
         let since = behind.or_else(queued);
         self.behind_since_ms = since.map(|_| behind_since);
-        if since.is_none() && self.was_caught_up && self.outage.is_none() {
+        if since.is_none() && self.was_caught_up && self.reported.1.is_none() {
             self.drained_ms = now;
         }
         since.map(|since| since.max(self.drained_ms).min(now))
@@ -524,16 +590,25 @@ impl KafkaReader {
         let (rows, weights) = self.rows.decoder.columns().finish_changes()?;
         metrics::counter!("eddyline_kafka_fetched_rows_total")
             .increment((rows.num_rows() + errors.len()) as u64);
-        self.reported = (self.ends(), self.outage.clone());
+        self.refresh_ends();
+        self.reported = (self.high_watermarks(), self.stall());
         let (progress, ends) = (self.progress(), self.reported.0.clone());
-        let unread_since_ms = self.unread_since(&ends);
+        let unread_since_ms = self.unread_since();
+        let delay_cause = self.blocking_transaction().map(|(_, partition, offset)| {
+            let topic = self.topics.topic(&partition);
+            format!(
+                "an open transaction holds partition {} of topic \"{topic}\" at offset {offset}",
+                partition.1
+            )
+        });
         self.had_unread = unread_since_ms.is_some();
         Ok(Some(SourceBatch {
             weights,
             unread_since_ms,
             ends,
             progress,
-            outage: self.outage.clone(),
+            outage: self.reported.1.clone(),
+            delay_cause,
             is_caught_up: self.was_caught_up,
             share: self.share,
             ..SourceBatch::new(rows, errors, offsets)
@@ -569,69 +644,67 @@ impl BoundedReader for KafkaReader {
     }
 }
 
-/// Commits offsets to the consumer group for monitoring tools. They are never read back.
-fn commit_group_offsets(
-    consumer: &Consumer,
-    topics: &TopicNumbers,
-    positions: &BTreeMap<PartitionKey, SavedOffset>,
-) {
-    let mut list = TopicPartitionList::new();
-    for (partition, saved) in positions {
-        if let Err(error) = list.add_partition_offset(
-            topics.topic(partition),
-            partition.1,
-            Offset::Offset(saved.offset),
-        ) {
-            tracing::debug!(%error, "kafka: could not commit an offset");
-        }
-    }
-    if list.count() > 0
-        && let Err(error) = consumer.commit(&list, CommitMode::Async)
-    {
-        tracing::debug!(%error, "kafka: could not commit offsets");
-    }
-}
-
 #[async_trait]
 impl SourceReader for KafkaReader {
     async fn next(&mut self, max_rows: usize) -> Result<Option<SourceBatch>> {
         loop {
             if !self.changed.is_empty()
                 || !self.rows.errors.is_empty()
-                || self.outage != self.reported.1
+                || self.stall() != self.reported.1
                 || self.is_caught_up() != self.was_caught_up
             {
                 return self.emit();
             }
-            if let Some((_, id)) = self.held {
-                self.load_schema(id).await;
-                continue;
-            }
-            if !self.is_discovering && clock::now() >= self.discover_at {
-                self.discover()?;
-            }
             let consumer = self.consumer()?;
-            // Reuse the stream, since creating one takes locks. It is polled even without
-            // partitions, to receive errors.
-            let mut messages = consumer.stream();
-            tokio::select! {
-                biased;
-                found = self.discovery.wait(), if self.is_discovering => self.assign_partitions(found?)?,
-                Some(first) = messages.next() => self.take_all(first, &mut messages, max_rows)?,
-                () = clock::sleep(RETRY_AFTER) => {
-                    self.skip_transaction_markers(&consumer);
-                    self.undrained = None;
-                    // The backlog is unknown before the first discovery.
-                    if self.runs.is_some() && !self.has_discovered && self.outage.is_none() {
-                        continue;
+            match self.held.as_ref().map(|(_, awaited)| *awaited) {
+                Some(Awaited::Schema(id)) => self.load_schema(id).await,
+                Some(Awaited::TopicId) if !self.may_have_other_id(&consumer) => self.take_held(),
+                Some(Awaited::TopicId) => {
+                    if !self.is_discovering {
+                        self.discover()?;
                     }
-                    // Repeat the outage for views that have joined a shared reader since.
-                    let ends = self.ends();
-                    if self.unread_since(&ends).is_some() != self.had_unread || ends != self.reported.0 || self.outage.is_some() || self.runs.is_some() {
-                        return self.emit();
-                    }
+                    let discovery = self.discovery.wait().await?;
+                    self.finish_discovery(discovery)?;
                 }
+                None if self.poll(&consumer, max_rows).await? => return self.emit(),
+                None => {}
             }
         }
+    }
+}
+
+impl KafkaReader {
+    /// Waits for messages or a discovery. Returns whether an idle reader has something to report.
+    async fn poll(&mut self, consumer: &Consumer, max_rows: usize) -> Result<bool> {
+        if !self.is_discovering && clock::now() >= self.discover_at {
+            self.discover()?;
+        }
+        // Reuse the stream, since creating one takes locks. It is polled even without
+        // partitions, to receive errors.
+        let mut messages = consumer.stream();
+        tokio::select! {
+            biased;
+            found = self.discovery.wait(), if self.is_discovering => self.finish_discovery(found?)?,
+            Some(first) = messages.next() => self.take_all(first, &mut messages, max_rows)?,
+            () = clock::sleep(RETRY_AFTER) => return Ok(self.note_idle(consumer)),
+        }
+        Ok(false)
+    }
+
+    fn note_idle(&mut self, consumer: &Consumer) -> bool {
+        self.refresh_ends();
+        self.skip_transaction_markers(consumer);
+        self.undrained = None;
+        // The backlog is unknown before the first discovery.
+        if self.runs.is_some() && !self.has_discovered && self.outage.is_none() {
+            return false;
+        }
+        let has_unread = self.unread_since().is_some();
+        // Repeat a stall or a delay for views that have joined a shared reader since.
+        has_unread
+            || self.had_unread
+            || self.high_watermarks() != self.reported.0
+            || self.stall().is_some()
+            || self.runs.is_some()
     }
 }

@@ -4,11 +4,9 @@
 //! offset of a consumer group private to the sink. A new writer aborts its predecessor's open
 //! transaction, fences it, and reads the position.
 
-use super::client::{
-    KafkaClientContext, consumer_settings, create, settings, wait_for_persistent_error,
-};
+use super::client::{KafkaClientContext, consumer_settings, create, settings};
 use super::send_window::{MESSAGE_OVERHEAD_BYTES, SendWindow};
-use super::{CONNECT_TIMEOUT, KafkaConnection, partitions};
+use super::{CONNECT_TIMEOUT, KafkaConnection};
 use crate::messages::sink_format::SinkFormat;
 use crate::options::OptionReader;
 use crate::sink::{SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, planner_options};
@@ -18,7 +16,6 @@ use eddyline_formats::message::{EncodedMessage, MessageEncoder};
 use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use parking_lot::Mutex;
-use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, ResourceSpecifier, TopicReplication};
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _, PurgeConfig};
@@ -37,6 +34,7 @@ const QUEUE_BYTES: usize = 100 << 20;
 const QUEUE_SETTING: &str = "queue.buffering.max.kbytes";
 /// librdkafka's `batch.size`.
 const DEFAULT_BATCH_BYTES: usize = 1_000_000;
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
 const EVENT_POLL: Duration = Duration::from_millis(100);
 const QUEUE_POLL: Duration = Duration::from_millis(5);
 
@@ -46,14 +44,14 @@ const RECORD_OVERHEAD: usize = 97;
 /// The settings of a sink.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct KafkaSinkSpec {
-    topic: String,
-    format: SinkFormat,
+    pub(super) topic: String,
+    pub(super) format: SinkFormat,
     /// Overrides the topic's message size limit.
     max_message_bytes: Option<usize>,
-    exactly_once: bool,
+    pub(super) exactly_once: bool,
     /// The partition count and replication factor, if the topic is to be created.
-    create: Option<(i32, i32)>,
-    connection: KafkaConnection,
+    pub(super) create: Option<(i32, i32)>,
+    pub(super) connection: KafkaConnection,
 }
 
 /// Settings of a producer.
@@ -90,11 +88,7 @@ impl KafkaSinkSpec {
         Ok(spec)
     }
 
-    fn admin(&self) -> Result<Arc<AdminClient<KafkaClientContext>>> {
-        create(&self.connection, &settings(&self.connection, &[])?)
-    }
-
-    fn timeout(&self) -> Duration {
+    pub(super) fn timeout(&self) -> Duration {
         self.connection.timeout(TIMEOUT)
     }
 
@@ -113,21 +107,8 @@ impl KafkaSinkSpec {
         SendWindow::new(shortest, self.connection.duration("linger.ms").unwrap_or_default())
     }
 
-    /// The topic's `max.message.bytes`; `None` if the brokers do not tell.
-    async fn topic_limit(&self) -> Option<usize> {
-        let admin = self.admin().ok()?;
-        let options = AdminOptions::new().request_timeout(Some(CONNECT_TIMEOUT));
-        let described = admin
-            .describe_configs([&ResourceSpecifier::Topic(&self.topic)], &options)
-            .await
-            .ok()?
-            .pop()?
-            .ok()?;
-        described.get("max.message.bytes")?.value.as_ref()?.parse().ok()
-    }
-
     /// Without a known limit the brokers decide what is too large.
-    fn producer(
+    pub(super) fn producer(
         &self,
         name: &str,
         limit: Option<usize>,
@@ -154,60 +135,19 @@ impl KafkaSinkSpec {
     }
 }
 
-/// Checks that the brokers respond, have the topic and allow transactions. Creates the topic if
-/// requested.
-pub(crate) async fn check_sink_connection(sink: ConnectorSpec) -> Result<()> {
-    let spec = KafkaSinkSpec::parse(&sink)?;
-    let (format, topic) = (spec.format.clone(), spec.topic.clone());
-    spec.connection.check_token().await?;
-    let grace_period = spec.connection.timeout(CONNECT_TIMEOUT);
-    let consumer = super::client::consumer(&spec.connection, None)?;
-    let asking = consumer.clone();
-    let ask = async {
-        if let Some((partitions, copies)) = spec.create {
-            create_topic(&spec, partitions, copies).await?;
-        }
-        let asked = spawn::blocking(move || {
-            partitions::list(&asking, &spec.topic, spec.connection.timeout(partitions::TIMEOUT))?;
-            let producer = spec.producer("eddyline-check", None, None)?;
-            if spec.exactly_once {
-                init_transactions(&producer, spec.connection.timeout(partitions::TIMEOUT))?;
-            }
-            Ok::<_, Error>(())
-        });
-        asked.await.map_err(|e| Error::internal(format!("a question to Kafka ended: {e}")))?
-    };
-    tokio::select! {
-        answer = ask => answer?,
-        error = wait_for_persistent_error(&consumer, grace_period) => return Err(error),
-    }
-    format.encoder(&topic, &[], "").await.map(drop)
-}
-
-fn init_transactions(producer: &BaseProducer<KafkaClientContext>, timeout: Duration) -> Result<()> {
+pub(super) fn init_transactions(
+    spec: &KafkaSinkSpec,
+    name: &str,
+    producer: &BaseProducer<KafkaClientContext>,
+    timeout: Duration,
+) -> Result<()> {
     producer.init_transactions(timeout).map_err(|error| {
         // The client reports a failed login only while it is polled.
         producer.poll(EVENT_POLL);
-        producer.context().unavailable("could not initialize Kafka transactions", &error)
+        spec.denial(name, &error).unwrap_or_else(|| {
+            producer.context().unavailable("could not initialize Kafka transactions", &error)
+        })
     })
-}
-
-async fn create_topic(spec: &KafkaSinkSpec, partitions: i32, copies: i32) -> Result<()> {
-    let failed = |why: String| {
-        Error::user(
-            SqlState::INVALID_PARAMETER_VALUE,
-            format!("topic \"{}\" cannot be created: {why}", spec.topic),
-        )
-    };
-    let admin = spec.admin()?;
-    let topic = NewTopic::new(&spec.topic, partitions, TopicReplication::Fixed(copies));
-    let options = AdminOptions::new().request_timeout(Some(spec.timeout()));
-    let answers =
-        admin.create_topics([&topic], &options).await.map_err(|e| failed(e.to_string()))?;
-    match answers.into_iter().find_map(|answer| answer.err()) {
-        None | Some((_, RDKafkaErrorCode::TopicAlreadyExists)) => Ok(()),
-        Some((_, code)) => Err(failed(code.to_string())),
-    }
 }
 
 /// Runs the producer's blocking calls off the async runtime.
@@ -241,6 +181,7 @@ struct BlockingKafkaWriter {
     encoder: MessageEncoder,
     /// Bytes of the largest message.
     limit: usize,
+    is_compacted: bool,
     queue_kib: Option<usize>,
     window: Mutex<SendWindow>,
     /// The outcome of the last write, if the messages that it still had in flight at its timeout
@@ -261,7 +202,8 @@ impl KafkaWriter {
         let spec = KafkaSinkSpec::parse(&opening.spec)?;
         spec.connection.check_token().await?;
         let encoder = spec.format.encoder(&spec.topic, &opening.key, &opening.name).await?;
-        let topic_limit = spec.topic_limit().await;
+        let topic = spec.topic_settings().await;
+        let topic_limit = topic.max_message_bytes;
         let limit = spec.max_message_bytes.or(topic_limit);
         blocking(move || {
             // The name is the transactional ID, and the consumer group whose offset is our
@@ -269,7 +211,7 @@ impl KafkaWriter {
             let producer = spec.producer(&opening.name, limit, topic_limit)?;
             let mut group = None;
             if spec.exactly_once {
-                init_transactions(&producer, spec.timeout())?;
+                init_transactions(&spec, &opening.name, &producer, spec.timeout())?;
                 let name = format!("{}{}", spec.connection.group_prefix, opening.name);
                 group = Some(create(
                     &spec.connection,
@@ -282,6 +224,7 @@ impl KafkaWriter {
                     .settings
                     .get(QUEUE_SETTING)
                     .and_then(|kib| kib.parse().ok()),
+                is_compacted: topic.is_compacted,
                 window: spec.send_window().into(),
                 unacknowledged: Mutex::default(),
                 is_abandoned: AtomicBool::new(false),
@@ -298,7 +241,7 @@ impl KafkaWriter {
     }
 }
 
-async fn blocking<T: Send + 'static>(
+pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
     spawn::blocking(work)
@@ -308,19 +251,31 @@ async fn blocking<T: Send + 'static>(
 
 impl BlockingKafkaWriter {
     fn failed(&self, what: &str) -> impl Fn(KafkaError) -> Error {
-        let reasons = self.producer.context().clone();
-        let what = what.to_owned();
-        move |e| reasons.unavailable(&what, &e)
+        move |error| {
+            let denial = self.spec.denial(&self.opening.name, &error);
+            denial.unwrap_or_else(|| self.producer.context().unavailable(what, &error))
+        }
+    }
+
+    /// The client reports a missing topic or ACL as a timeout or a purged queue, so the brokers are
+    /// asked for the cause.
+    fn explain(&self, error: Error) -> Error {
+        if error.kind() != ErrorKind::Unavailable || self.check_abandoned().is_err() {
+            return error;
+        }
+        let cause = self.spec.check_topic(self.producer.client(), DIAGNOSIS_TIMEOUT).err();
+        cause.filter(|cause| cause.kind() != ErrorKind::Unavailable).unwrap_or(error)
     }
 
     fn position(&self, first: i64) -> Result<Option<i64>> {
         let Some(group) = &self.group else { return Ok(None) };
         let mut asked = TopicPartitionList::new();
         asked.add_partition(&self.spec.topic, 0);
-        let answer = group
-            .committed_offsets(asked, self.spec.timeout())
-            .map_err(self.failed("could not read the sink's position from Kafka"))?;
-        let found = answer.find_partition(&self.spec.topic, 0).map(|p| p.offset());
+        let failed = self.failed("could not read the sink's position from Kafka");
+        let answer = group.committed_offsets(asked, self.spec.timeout()).map_err(&failed)?;
+        let found = answer.find_partition(&self.spec.topic, 0);
+        // An error does not mean that there is no position.
+        let found = found.map(|of| of.error().map(|()| of.offset())).transpose().map_err(failed)?;
         Ok(match found {
             Some(Offset::Offset(position)) => Some(position),
             _ => Some(first),
@@ -446,6 +401,10 @@ impl BlockingKafkaWriter {
         };
         use RDKafkaErrorCode::{InvalidRecord, MessageBatchTooLarge, MessageSizeTooLarge};
         match error.rdkafka_error_code() {
+            // No row is at fault, so none may be skipped.
+            Some(InvalidRecord) if self.is_compacted && self.opening.key.is_empty() => {
+                Err(self.spec.needs_key())
+            }
             Some(code @ (InvalidRecord | MessageBatchTooLarge | MessageSizeTooLarge)) => {
                 Ok(SinkWriteOutcome::RejectedBatch(Error::user(
                     SqlState::DATA_EXCEPTION,
@@ -542,12 +501,13 @@ impl BlockingKafkaWriter {
 impl SinkWriter for KafkaWriter {
     async fn position(&mut self, first: i64) -> Result<Option<i64>> {
         let writer = self.0.clone();
-        blocking(move || writer.position(first)).await
+        blocking(move || writer.position(first).map_err(|e| writer.explain(e))).await
     }
 
     async fn write(&mut self, changes: SinkChanges) -> Result<SinkWriteOutcome> {
         let (writer, start) = (self.0.clone(), changes.start());
-        let outcome = blocking(move || writer.write(&changes)).await?;
+        let outcome =
+            blocking(move || writer.write(&changes).map_err(|e| writer.explain(e))).await?;
         if self.0.spec.exactly_once && matches!(outcome, SinkWriteOutcome::RejectedBatch(_)) {
             // The rejected messages leave a gap in the producer's sequence numbers, which would
             // fail its next transaction.

@@ -1,11 +1,11 @@
 //! The topics of a source, and the names of its splits: `3` with one topic, and `orders/3` with a
 //! list or a pattern.
 
-use super::client::Consumer;
-use super::partitions;
+use super::client::KafkaClientContext;
+use super::metadata::TopicMetadata;
 use crate::options::{OptionReader, invalid, refused};
 use eddyline_types::Result;
-use rdkafka::consumer::Consumer as _;
+use rdkafka::client::Client;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -39,32 +39,16 @@ impl TopicSelection {
         }
     }
 
-    /// The partitions by topic. Blocks.
-    pub(super) fn partitions(
+    /// Blocks.
+    pub(super) fn metadata(
         &self,
-        consumer: &Consumer,
+        client: &Client<KafkaClientContext>,
         timeout: Duration,
-    ) -> Result<BTreeMap<String, Vec<i32>>> {
-        let of = |topic: &String| Ok((topic.clone(), partitions::list(consumer, topic, timeout)?));
+    ) -> Result<TopicMetadata> {
         match self {
-            TopicSelection::One(topic) => [topic].into_iter().map(of).collect(),
-            TopicSelection::List(topics) => topics.iter().map(of).collect(),
-            TopicSelection::Pattern(pattern) => {
-                let all = consumer
-                    .fetch_metadata(None, timeout)
-                    .map_err(|e| consumer.context().unavailable("Kafka cannot be reached", &e))?;
-                let matching = all.topics().iter().filter(|topic| {
-                    !topic.name().starts_with("__") && pattern.is_match(topic.name())
-                });
-                Ok(matching
-                    .map(|topic| {
-                        (
-                            topic.name().to_owned(),
-                            topic.partitions().iter().map(|of| of.id()).collect(),
-                        )
-                    })
-                    .collect())
-            }
+            TopicSelection::One(topic) => TopicMetadata::of_topics(client, [topic], timeout),
+            TopicSelection::List(topics) => TopicMetadata::of_topics(client, topics, timeout),
+            TopicSelection::Pattern(pattern) => TopicMetadata::of_pattern(client, pattern, timeout),
         }
     }
 
