@@ -7,6 +7,7 @@ import os
 import shutil
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Sequence
 from pathlib import Path
@@ -104,3 +105,31 @@ def node_modules(name: str) -> Path:
         home,
     ]
     return install(home, "\n".join(packages), [[*npm, *packages]]) / "node_modules"
+
+
+def maven_jars(name: str) -> Path:
+    """The folder with the JARs of `requirements/NAME.maven` and their dependencies."""
+    home = CACHE / f"maven-{name}"
+    artifacts = requirements(f"{name}.maven")
+
+    def coordinates(artifact: str) -> str:
+        parts = zip(("groupId", "artifactId", "version"), artifact.split(":"))
+        return "".join(f"<{tag}>{value}</{tag}>" for tag, value in parts)
+
+    listed = "".join(f"<dependency>{coordinates(of)}</dependency>" for of in artifacts)
+    with tempfile.NamedTemporaryFile("w", suffix=".xml") as project:
+        project.write(
+            f"<project><modelVersion>4.0.0</modelVersion>{coordinates(f'eddyline:{name}:0')}"
+            f"<dependencies>{listed}</dependencies></project>"
+        )
+        project.flush()
+        copy: Command = [
+            "mvn",
+            "--quiet",
+            "--batch-mode",
+            f"--file={project.name}",
+            "dependency:copy-dependencies",
+            "-DincludeScope=runtime",
+            f"-DoutputDirectory={home}",
+        ]
+        return install(home, "\n".join(artifacts), [copy])
