@@ -165,6 +165,7 @@ def swap_columns(world, _):
 @migration
 def rename_for_a_while(world, chance):
     table = chance.choice(Captured.tables)
+    world.has_renamed = True
     world.upstream.run(f"ALTER TABLE {table} RENAME TO moved")
     time.sleep(chance.choice([0, 0.5, 2]))
     world.upstream.run(f"ALTER TABLE moved RENAME TO {table}")

@@ -21,6 +21,7 @@ from product.views import QUERIES
 # A statement that gets one of these may simply be run again.
 TRANSIENT = ("40001", "55P03", "57P03")
 STATE_LOSS = "2BP01"
+NOT_SUPPORTED = "0A000"
 MAX_REMEDIES = 3
 UNWELL = "SELECT name, cause FROM eddy_catalog.health WHERE status <> 'healthy'"
 
@@ -39,6 +40,7 @@ class World:
     def __init__(self, folder, upstream, oracle, project, patience=TIMEOUT):
         self.folder, self.upstream, self.oracle = folder, upstream, oracle
         self.patience, self.number = patience, itertools.count(1).__next__
+        self.has_renamed = False
         self.services, self.settings = (
             {},
             {
@@ -78,12 +80,12 @@ class World:
             self.inputs[kind].write(chance)
             self.record()
 
-    def run(self, statement):
+    def run(self, statement, transient=TRANSIENT):
         def is_done():
             try:
                 self.server.run(statement)
             except psycopg.Error as error:
-                if error.sqlstate not in TRANSIENT:
+                if error.sqlstate not in transient:
                     raise
                 return False
             return True
@@ -102,12 +104,14 @@ class World:
         ]
         files = f"FILES ('project.sql' = {quoted(';'.join(statements))})"
         self.record()
+        # The files name another source than a table that follows a passing rename.
+        transient = TRANSIENT + (NOT_SUPPORTED,) * self.has_renamed
         try:
-            self.run(f"APPLY {files}")
+            self.run(f"APPLY {files}", transient)
         except psycopg.Error as error:
             if error.sqlstate != STATE_LOSS:
                 raise
-            self.run(f"APPLY ALLOW STATE LOSS {files}")
+            self.run(f"APPLY ALLOW STATE LOSS {files}", transient)
 
     def restore(self, backup):
         self.server.kill()
