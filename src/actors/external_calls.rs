@@ -33,6 +33,8 @@ const SLOW_REQUEST: Duration = Duration::from_secs(3);
 const BUDGET_POLL: Duration = Duration::from_millis(250);
 /// A row on which a working endpoint fails so often counts as rejected.
 const MAX_FAILURES: u32 = 6;
+/// A rejection is believed when it repeats: gateways also answer 400 for passing faults.
+const MAX_REJECTIONS: u32 = 2;
 /// The start of the job's status during an outage.
 const WAITING: &str = "model calls are waiting";
 
@@ -203,10 +205,13 @@ impl CallWorker {
                 .filter(|first| first.key().0 <= clock::now())
                 .map(|first| first.remove())
         };
-        self.batches.pop().or_else(suspect).or_else(|| {
-            let calls = self.queue.take_calls(size);
-            (!calls.is_empty()).then_some(CallBatch { calls, failures: 0, fault: None })
-        })
+        let mut batch = self.batches.pop().or_else(suspect).unwrap_or_else(|| CallBatch {
+            calls: self.queue.take_calls(size),
+            failures: 0,
+            fault: None,
+        });
+        self.queue.drop_withdrawn(&mut batch.calls);
+        (!batch.calls.is_empty()).then_some(batch)
     }
 
     /// Whether the budget allows another request. The job's status shows if it does not.
@@ -261,7 +266,7 @@ impl CallWorker {
             self.queue.set_outage(None);
         }
         match batch.fault.take() {
-            Some((error, is_final)) => self.isolate(batch, error, is_final),
+            Some((error, is_rejection)) => self.isolate(batch, error, is_rejection),
             None => {
                 let result = |row: usize| results.clone().map(|results| results.slice(row, 1));
                 self.answer(
@@ -273,8 +278,8 @@ impl CallWorker {
 
     /// Takes a batch that may be at fault. A probe after a backoff would blame it for an outage
     /// that has ended since.
-    fn probe_after(&mut self, batch: CallBatch, error: Error, is_final: bool) {
-        let fault = (self.paused_until <= clock::now()).then_some((error, is_final));
+    fn probe_after(&mut self, batch: CallBatch, error: Error, is_rejection: bool) {
+        let fault = (self.paused_until <= clock::now()).then_some((error, is_rejection));
         self.batches.push(CallBatch { fault, ..batch });
     }
 
@@ -289,7 +294,7 @@ impl CallWorker {
         &mut self,
         CallBatch { mut calls, failures, .. }: CallBatch,
         error: Error,
-        is_final: bool,
+        is_rejection: bool,
     ) {
         if calls.len() > 1 {
             self.batches.extend([calls.split_off(calls.len() / 2), calls].map(|calls| CallBatch {
@@ -297,7 +302,7 @@ impl CallWorker {
                 failures,
                 fault: None,
             }));
-        } else if is_final || failures + 1 == MAX_FAILURES {
+        } else if failures + 1 >= if is_rejection { MAX_REJECTIONS } else { MAX_FAILURES } {
             self.answer([(calls[0].digest, Err(error))]);
         } else {
             let time = clock::now() + BACKOFF.after(failures);

@@ -126,7 +126,7 @@ def test_typed_answers_are_checked_and_bad_ones_stall_no_other(server, model):
         [("glad", "verdict")],
     )
     assert sorted(model.texts()) == sorted(
-        ["slow", "poison", "Say OK.", *model.replies]
+        ["slow", *["poison", "Say OK."] * 2, *model.replies]
     )
     nullable = lambda schema: {"anyOf": [schema, {"type": "null"}]}
     fields = {

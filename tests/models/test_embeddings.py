@@ -437,3 +437,36 @@ def test_a_query_sends_only_the_texts_that_sql_evaluates(server, model):
             assert not expected or rows[0][0], query
     generated = f"CREATE TABLE t (is_public boolean, body text, v vector AS CASE WHEN is_public THEN openai_embedding({model.options()}, body) END)"
     assert server.refusal(generated)[0] == "0A000"
+
+
+@pytest.mark.full
+def test_a_vector_with_a_null_fails_only_its_row(server, model):
+    vector = model.vector
+    model.vector = lambda text: [None] * 8 if text == "odd" else vector(text)
+    create(server, model.options())
+    server.run("INSERT INTO docs VALUES (1, 'a'), (2, 'odd'), (3, 'b')")
+    server.expect(WAITING, [("1",)])
+    server.expect(server.errors("embedded", "count(*)"), [("1",)])
+
+
+def test_a_text_that_is_deleted_during_an_outage_is_not_sent_again(server, model):
+    model.fault = 503, {}, {}
+    create(server, model.options())
+    server.run("INSERT INTO docs VALUES (1, 'private'), (2, 'public')")
+    until(lambda: "private" in model.texts(), True)
+    server.run("DELETE FROM docs WHERE id = 1", "FLUSH")
+    until(lambda: model.requests[-1]["input"], ["public"])
+    model.fault, sent = None, len(model.texts())
+    server.expect(WAITING, [("0",)])
+    assert "private" not in model.texts()[sent:]
+
+
+def test_one_rejection_is_not_final(server, model):
+    class Once(dict):
+        __getitem__ = dict.pop
+
+    model.faults_by_text = Once(text=(400, {"error": {"message": "try again"}}))
+    create(server, model.options())
+    server.run("INSERT INTO docs VALUES (1, 'text')", "FLUSH")
+    server.expect(WAITING, [("0",)])
+    assert model.faults_by_text == {}

@@ -363,3 +363,19 @@ def test_every_frontend_of_a_cluster_searches_the_index(tmp_path):
     assert min(recall(first), recall(second)) >= 0.97
     second.execute("SET hnsw.ef_search = 1")
     wait_for_an_inexact_answer(second)
+
+
+def test_pages_do_not_overlap(server):
+    server.run("CREATE TABLE items (id int PRIMARY KEY, g int, v vector(12))")
+    put(server.connection, range(2000))
+    server.run(
+        "CREATE INDEX ON items USING hnsw (v vector_l2_ops) WITH (m = 2, ef_construction = 4)",
+        "SET hnsw.ef_search = 5",
+    )
+    for condition in ("true", "g < 50"):
+        query = (
+            f"SELECT id FROM items WHERE {condition} ORDER BY v <-> '{point()}' LIMIT 7"
+        )
+        assert "Vector index scan" in str(server.rows(f"EXPLAIN {query} OFFSET 7"))
+        pages = [server.rows(f"{query} OFFSET {7 * page}") for page in range(15)]
+        assert len({row for page in pages for row in page}) == 105

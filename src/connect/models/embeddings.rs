@@ -94,9 +94,10 @@ impl ExternalFunction for EmbeddingModel {
         let mut body = self.endpoint.body.clone();
         body["input"] = json!(texts);
         let read = |bytes: &[u8]| {
-            Ok(CallOutcome::Results(vector::column(
-                self.vectors(bytes, texts.len())?.into_iter().map(Some),
-            )))
+            // A model can fail on one text, and send a vector of nulls for it.
+            Ok(self.vectors(bytes, texts.len()).map_or_else(CallOutcome::Failed, |vectors| {
+                CallOutcome::Results(vector::column(vectors.into_iter().map(Some)))
+            }))
         };
         self.endpoint.post(body.to_string(), BYTES_PER_TEXT * texts.len(), read).await
     }

@@ -4,7 +4,7 @@ use super::usage::BudgetUsage;
 use crate::arrivals::ArrivalTimes;
 use arrow::array::ArrayRef;
 use eddyline_types::Result;
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
@@ -25,6 +25,8 @@ pub struct CallQueue(Mutex<CallQueueState>);
 #[derive(Debug, Default)]
 struct CallQueueState {
     wanted: VecDeque<PendingCall>,
+    /// Calls that the task has taken, and that still need an answer.
+    taken: HashSet<CallDigest>,
     answers: Vec<(CallDigest, Result<ArrayRef>)>,
     outage: Option<String>,
     /// The outage is an exhausted budget.
@@ -67,13 +69,13 @@ impl CallQueue {
         shared.waker.take_if(|_| !is_empty).into_iter().for_each(Waker::wake);
     }
 
-    /// Removes calls that the task has not taken yet, and returns their digests. They get no
-    /// answer.
+    /// Removes calls and returns their digests. They get no answer, and are not sent again.
     pub(super) fn withdraw(&self, is_obsolete: impl Fn(&CallDigest) -> bool) -> Vec<CallDigest> {
         let mut shared = self.shared();
-        let withdrawn =
+        let mut withdrawn =
             Vec::from_iter(shared.wanted.iter().map(|call| call.digest).filter(&is_obsolete));
         shared.wanted.retain(|call| !is_obsolete(&call.digest));
+        withdrawn.extend(shared.taken.extract_if(&is_obsolete));
         shared.answered += withdrawn.len() as i64;
         withdrawn
     }
@@ -113,8 +115,16 @@ impl CallQueue {
 
     /// Takes up to `count` calls. Each must be answered.
     pub fn take_calls(&self, count: usize) -> Vec<PendingCall> {
-        let wanted = &mut self.shared().wanted;
-        wanted.drain(..count.min(wanted.len())).collect()
+        let CallQueueState { wanted, taken, .. } = &mut *self.shared();
+        let calls = Vec::from_iter(wanted.drain(..count.min(wanted.len())));
+        taken.extend(calls.iter().map(|call| call.digest));
+        calls
+    }
+
+    /// Drops those of the taken `calls` that have been withdrawn since.
+    pub fn drop_withdrawn(&self, calls: &mut Vec<PendingCall>) {
+        let shared = self.shared();
+        calls.retain(|call| shared.taken.contains(&call.digest));
     }
 
     /// What the calls have used in the last period in which any was charged. The operator restores
@@ -137,7 +147,12 @@ impl CallQueue {
     /// Delivers results of one row each, or permanent errors. The operator applies them at the next
     /// barrier.
     pub fn answer(&self, answers: impl IntoIterator<Item = (CallDigest, Result<ArrayRef>)>) {
-        self.shared().answers.extend(answers);
+        let mut shared = self.shared();
+        for (digest, answer) in answers {
+            if shared.taken.remove(&digest) {
+                shared.answers.push((digest, answer));
+            }
+        }
     }
 
     /// The reason why the endpoint is currently unavailable.

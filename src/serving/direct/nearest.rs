@@ -1,5 +1,8 @@
 //! The rows nearest to a vector. The search widens until enough rows pass the conditions. If it
 //! cannot find enough, the query engine scans, so an index never changes the number of rows.
+//!
+//! The rounds of a search do not depend on LIMIT or OFFSET. Rows are numbered in the order in which
+//! they are found, so pages do not overlap, although a wider round may find a nearer row.
 
 use super::{DirectAbort, DirectResult, DirectRows, DirectRun, ONE_ROW};
 use crate::vector_index_cache::VectorIndexCache;
@@ -8,6 +11,7 @@ use eddyline_expr::direct::{DirectRead, DirectSelect, NearestRead};
 use eddyline_types::vector::VectorColumn;
 use eddyline_types::{KeyCodec, KeyField};
 use std::collections::HashSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// A session's vector search settings.
@@ -21,13 +25,13 @@ pub struct VectorSearch {
 }
 
 impl DirectRun<'_> {
-    /// Returns at least `wanted` rows, in any order.
+    /// Returns the rows of one page, in any order.
     pub(super) async fn nearest(
         &mut self,
         select: &DirectSelect,
         table: &DirectRead,
         read: &NearestRead,
-        wanted: usize,
+        Range { start: skip, end: wanted }: Range<usize>,
     ) -> DirectResult<DirectRows> {
         let search = self.search.ok_or(DirectAbort::FallBack)?;
         let reader = self.reader(table, &select.joins[0].types)?;
@@ -38,6 +42,9 @@ impl DirectRun<'_> {
             .get(0)
             .filter(|_| is_usable && desc.key_columns() == reader.relation().key)
             .ok_or(DirectAbort::FallBack)?;
+        if wanted > search.max_rows.max(search.ef) {
+            return Err(DirectAbort::FallBack);
+        }
         let entry_keys = KeyCodec::new(
             desc.key
                 .iter()
@@ -45,7 +52,7 @@ impl DirectRun<'_> {
                 .collect(),
         )?;
         let (mut parts, mut found, mut seen) = (Vec::new(), 0, HashSet::new());
-        let (mut ef, mut step) = (search.ef.max(wanted), wanted);
+        let (mut ef, mut step) = (search.ef, wanted);
         while found < wanted {
             let nearest = match ef <= search.max_rows.max(search.ef) {
                 true => search
@@ -78,6 +85,6 @@ impl DirectRun<'_> {
                 (4 * ef).min(search.max_rows)
             };
         }
-        DirectRows::together(parts)
+        Ok(DirectRows::together(parts)?.slice(skip, wanted - skip))
     }
 }

@@ -34,7 +34,7 @@ pub(super) fn page_size(wanted: usize, found: usize, read: usize) -> usize {
 
 impl DirectRun<'_> {
     pub(super) async fn select(&mut self, select: &DirectSelect) -> DirectResult<DirectRows> {
-        let skip = self.count(select.skip.as_ref())?.unwrap_or(0);
+        let mut skip = self.count(select.skip.as_ref())?.unwrap_or(0);
         let end = self.count(select.fetch.as_ref())?.map(|fetch| fetch.saturating_add(skip));
         let start = self.filtered(ONE_ROW.clone(), &select.filters).await?;
         let mut is_sorted = select.sort.is_empty();
@@ -52,7 +52,8 @@ impl DirectRun<'_> {
                 Box::pin(self.first_rows(select, read, key, end)).await?
             }
             (Some(DirectSource::Nearest(read, nearest)), Some(end)) => {
-                Box::pin(self.nearest(select, read, nearest, end)).await?
+                let page = std::mem::take(&mut skip)..end;
+                Box::pin(self.nearest(select, read, nearest, page)).await?
             }
             (_, Some(end)) if select.sorts_after.is_some() => {
                 is_sorted = true;
