@@ -20,16 +20,16 @@ groups:
         annotations:
           summary: "{{ $labels.at_fault }} is stalled: {{ $labels.reason }}"
       - alert: EddylineLagging
-        expr: count by (database, at_fault, reason) (eddyline_health{reason!~"backfill|rejected_rows|dropped_column"} == 1)
+        expr: count by (database, at_fault, reason) (eddyline_health{reason!~"backfill|rejected_rows|dropped_column|weak_guarantee"} == 1)
         for: 10s
         labels: { severity: warning }
         annotations:
           summary: "a freshness target is missed because of {{ $labels.at_fault }}: {{ $labels.reason }}"
       - alert: EddylineIncomplete
-        expr: count by (database, at_fault) (eddyline_health{reason=~"rejected_rows|dropped_column"})
+        expr: count by (database, at_fault) (eddyline_health{reason=~"rejected_rows|dropped_column|weak_guarantee"})
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.at_fault }} lacks input, and so do its readers; see eddy_catalog.health"
+          summary: "{{ $labels.at_fault }} may lack rows or repeat them, and so may its readers; see eddy_catalog.health"
       - alert: EddylineViewStale
         expr: max by (name) (eddyline_freshness_seconds) > 60
         for: 5m

@@ -8,7 +8,9 @@ use crate::dml::DmlQueue;
 use crate::error_log::sorted_write;
 use crate::state::WriteAdmission;
 use arrow::array::{Array, ArrayRef, RecordBatch, StringArray};
-use eddyline_connect::{Offsets, ReaderStart, SourceBatch, SourceReader, is_note};
+use eddyline_connect::{
+    GuaranteeMonitor, Offsets, ReaderStart, SourceBatch, SourceReader, is_note,
+};
 use eddyline_env::{clock, spawn};
 use eddyline_protocol::TableWrite;
 use eddyline_protocol::{ConnectorSpec, TableDesc};
@@ -38,6 +40,7 @@ pub struct SourceOpenParams {
     pub count: u32,
     /// Offsets of all splits at the epoch that the shard starts from.
     pub offsets: Offsets,
+    pub guarantee: GuaranteeMonitor,
 }
 
 /// Opens readers; `eddyline_connect::open` unless a test or a benchmark brings its own.
@@ -151,6 +154,7 @@ pub struct SourceStats {
     /// See [`SourceBatch::delay_cause`].
     pub(crate) delay_cause: Mutex<Option<String>>,
     pub(crate) times: Mutex<crate::delays::ReaderTimes>,
+    pub(crate) guarantee: GuaranteeMonitor,
 }
 
 /// One split, as the system catalog shows it.
@@ -163,7 +167,7 @@ pub struct SplitDetail {
 }
 
 impl SourceStats {
-    fn new(job: JobId) -> Self {
+    fn new(job: JobId, guarantee: GuaranteeMonitor) -> Self {
         SourceStats {
             job,
             splits: Mutex::default(),
@@ -171,6 +175,7 @@ impl SourceStats {
             outage: Mutex::default(),
             delay_cause: Mutex::default(),
             times: Mutex::default(),
+            guarantee,
         }
     }
 
@@ -271,6 +276,7 @@ impl SourceInput {
         options: watch::Receiver<ConnectorSpec>,
     ) -> Self {
         let (feed, changed) = (SourceReaderState::Closed, Offsets::new());
+        let stats = Arc::new(SourceStats::new(job, opening.guarantee.clone()));
         SourceInput {
             opening,
             open,
@@ -287,7 +293,7 @@ impl SourceInput {
             options,
             stale: false,
             is_open: false,
-            stats: Arc::new(SourceStats::new(job)),
+            stats,
         }
     }
 
@@ -320,6 +326,7 @@ impl SourceInput {
 
     /// Opens the reader; one that is held, when it is released.
     pub async fn start(&mut self) -> Result<()> {
+        self.stats.guarantee.disarm();
         if self.is_held {
             self.stale = true;
             return Ok(());
@@ -418,6 +425,10 @@ impl SourceInput {
 
     /// Notes where a batch ended; its rows are in the current epoch.
     pub fn advance(&mut self, offsets: Offsets, ends: Offsets, outage: Option<String>) {
+        match outage {
+            Some(_) => self.stats.guarantee.note_outage(),
+            None => self.stats.guarantee.note_working(0),
+        }
         *self.stats.outage.lock() = outage;
         self.stats.advance(&offsets, ends);
         self.opening

@@ -157,6 +157,7 @@ impl SinkDelivery {
         self.failures().increment(0);
         let mut backoff = BACKOFF;
         loop {
+            self.stats.guarantee.disarm();
             let before = get(&self.stats.delivered);
             let mut options = self.options.clone();
             let error = tokio::select! {
@@ -383,6 +384,7 @@ impl SinkDelivery {
         let taken = std::mem::take(&mut target.uncounted);
         self.stats.handover.delivered.store(target.next, Ordering::Relaxed);
         self.stats.clear_last_error();
+        self.stats.note_working();
         add(&self.stats.delivered, taken);
         rows.increment(taken);
     }
@@ -414,6 +416,7 @@ impl SinkDelivery {
             mode: self.log.mode,
             access: Default::default(),
             resources: Default::default(),
+            guarantee: self.stats.guarantee.clone(),
         };
         self.shard_registry.wait_for_leader().await;
         let mut writer = (config.open_sink)(opening).await?;
@@ -436,6 +439,7 @@ impl SinkDelivery {
         }
         let next = taken.unwrap_or(first).max(first);
         delivered.store(next, Ordering::Relaxed);
+        self.stats.note_working();
         Ok(ActiveSinkWriter {
             writer,
             next,
@@ -518,20 +522,8 @@ impl SinkDelivery {
         std::future::pending().await
     }
 
-    /// The columns that hold text in the layout of `json`: see `Catalog::label_text_views`.
     fn text_views(&self) -> Vec<usize> {
-        let catalog = self.shard_registry.config().catalog.borrow().clone();
-        let is_text = |at: usize| {
-            catalog
-                .relations
-                .get(&self.relation)
-                .and_then(|sink| sink.columns.get(at))
-                .is_some_and(|column| column.ty.sql_type() == eddyline_types::SqlType::Text)
-        };
-        let columns = &self.node.spec.columns;
-        (0..columns.len())
-            .filter(|at| columns[*at].ty.data_type == DataType::Utf8View && is_text(*at))
-            .collect()
+        self.shard_registry.config().catalog.borrow().text_views(&self.node)
     }
 
     /// Hands rejected rows to the log's writer as error records. The result has them marked as

@@ -2,7 +2,7 @@
 
 use arrow::array::AsArray;
 use arrow::datatypes::Int64Type;
-use eddyline_protocol::{FragmentGraph, OperatorKind};
+use eddyline_protocol::FragmentGraph;
 use eddyline_store::{ScanOptions, Store};
 use eddyline_types::{Epoch, Result, TableId};
 use futures::StreamExt;
@@ -36,10 +36,7 @@ impl SinkProgressRow {
 
 /// The committed end of a job's sink log, if it has one.
 pub async fn sink_log_end(store: &Store, graph: &FragmentGraph) -> Result<Option<i64>> {
-    let progress = graph.fragments.iter().find_map(|fragment| match &fragment.chain.last()?.kind {
-        OperatorKind::Sink(sink) => graph.table(sink.log.as_ref()?.progress),
-        _ => None,
-    });
+    let progress = graph.sink().and_then(|sink| graph.table(sink.log.as_ref()?.progress));
     let Some(table) = progress else { return Ok(None) };
     store.register(table);
     Ok(SinkProgressRow::read(store, table.id).await?.map(|progress| progress.next))

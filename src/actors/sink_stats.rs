@@ -1,10 +1,12 @@
 //! What a sink's delivery reports about itself.
 
 use crate::stats::get;
-use eddyline_connect::with_hint;
+use eddyline_connect::{GuaranteeMonitor, with_hint};
+use eddyline_env::clock;
 use eddyline_operators::SinkLogProgress;
 use eddyline_protocol::codec::since;
-use eddyline_types::{Error, JobId};
+use eddyline_protocol::sink_watch::{SinkWatchCall, SinkWatchReply};
+use eddyline_types::{Error, JobId, Result};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -26,6 +28,7 @@ pub struct SinkStats {
     pub(crate) linger_ms: AtomicU64,
     /// Stopped until the user resumes or alters the sink.
     pub(crate) stopped: AtomicBool,
+    pub(crate) guarantee: GuaranteeMonitor,
 }
 
 /// One sink, as the system catalog shows it.
@@ -54,6 +57,21 @@ impl SinkStats {
         *self.last_error.lock() = None;
         *self.failing_since_ms.lock() = None;
         self.stopped.store(false, Ordering::Relaxed);
+    }
+
+    /// Serves a call of `VERIFY SINK`.
+    pub(crate) fn watch(&self, call: SinkWatchCall) -> Result<SinkWatchReply> {
+        let reply = self.handover.watches.serve(call.token, call.request, clock::unix_micros())?;
+        Ok(SinkWatchReply {
+            delivered: self.handover.delivered.load(Ordering::Relaxed),
+            error: self.last_error.lock().as_ref().map(with_hint),
+            ..reply
+        })
+    }
+
+    /// The writer has reached its target.
+    pub(crate) fn note_working(&self) {
+        self.guarantee.note_working(self.handover.written.load(Ordering::Relaxed));
     }
 
     pub(crate) fn detail(&self, job: JobId) -> SinkDetail {

@@ -17,6 +17,8 @@ use eddyline_protocol::codec::{added_in, since};
 use eddyline_protocol::control::{
     BuildRequest, DmlChanges, DmlSink, ExecutorEvent, ShardExecutor, StatsByJob, WriteReceipt,
 };
+use eddyline_protocol::guarantee::GuaranteeCheck;
+use eddyline_protocol::sink_watch::{self, SinkWatchCall, SinkWatchReply};
 use eddyline_protocol::{Barrier, Catalog};
 use eddyline_rpc::RpcStream;
 use eddyline_store::Store;
@@ -243,6 +245,38 @@ impl StreamWorker {
         registry.fragments.values().flat_map(of).collect()
     }
 
+    /// The last check of each sink's peer, and of each source's by the job that reads it.
+    pub fn guarantee_checks(&self) -> Vec<(ObjectId, JobId, GuaranteeCheck)> {
+        let mut checks = Vec::new();
+        if self.shard_registry.config().catalog.borrow().is_upgrading() {
+            return checks;
+        }
+        for fragment in self.shard_registry.entries().fragments.values() {
+            for shard in &fragment.shards {
+                let source = shard.source.as_ref().map(|(id, stats)| (*id, &stats.guarantee));
+                let sink = shard.sink.as_ref().map(|stats| (fragment.job.into(), &stats.guarantee));
+                let all = source.into_iter().chain(sink);
+                checks.extend(all.filter_map(|(id, of)| Some((id, fragment.job, of.result()?))));
+            }
+        }
+        checks
+    }
+
+    /// Serves a call of `VERIFY SINK`. `None`: the sink does not run here.
+    pub fn serve_sink_watch(&self, call: SinkWatchCall) -> Result<Option<SinkWatchReply>> {
+        let job = call.job;
+        let sink = {
+            let registry = self.shard_registry.entries();
+            let fragments = registry.fragments.values().filter(|fragment| fragment.job == job);
+            fragments.flat_map(|fragment| &fragment.shards).find_map(|shard| shard.sink.clone())
+        };
+        let reply = sink.map(|sink| sink.watch(call)).transpose()?;
+        if reply.as_ref().is_some_and(|reply| reply.is_resending) {
+            self.shard_registry.wake(job);
+        }
+        Ok(reply)
+    }
+
     pub(crate) fn shard_registry(&self) -> &Arc<ShardRegistry> {
         &self.shard_registry
     }
@@ -283,6 +317,10 @@ impl ShardExecutor for StreamWorker {
 impl DmlSink for StreamWorker {
     fn write(&self, changes: Vec<(ObjectId, DmlChanges)>) -> BoxFuture<'_, Result<WriteReceipt>> {
         Box::pin(async move { self.shard_registry.write(changes).await })
+    }
+
+    fn watch_sink(&self, call: SinkWatchCall) -> BoxFuture<'_, Result<SinkWatchReply>> {
+        Box::pin(async move { self.serve_sink_watch(call)?.ok_or_else(sink_watch::lost) })
     }
 }
 

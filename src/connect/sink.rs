@@ -33,6 +33,7 @@ pub struct SinkWriterParams {
     /// The files that it may use.
     pub access: crate::access::AccessPolicy,
     pub resources: crate::ConnectorResources,
+    pub guarantee: crate::GuaranteeMonitor,
 }
 
 impl SinkWriterParams {

@@ -34,6 +34,9 @@ pub(super) async fn run(
             cancel.race(session.frontend.coordinator().order(*order)).await?
         }
         AdminCommand::VerifyStore => output = store::verify(session, cancel).await?,
+        AdminCommand::VerifySink(statement) => {
+            output = Box::pin(crate::verify_sink::run(session, statement, cancel)).await?
+        }
         AdminCommand::ShowDefinitions => output = crate::deploy::dump(session)?,
         AdminCommand::Apply(request) => {
             output = Box::pin(crate::deploy::apply(session, request, cancel)).await?

@@ -42,6 +42,9 @@ pub(crate) async fn run(
             let create = resolve(session, upstream, statement, cancel).await?;
             steps::create_one(session, &create, cancel).await
         }
+        CdcStatement::CreateWithSource { statements, source } => {
+            Box::pin(create_with_source(session, upstream, statements, source, cancel)).await
+        }
         CdcStatement::Import { source, schema, listed, are_excluded, into } => {
             session.check_writable("IMPORT FOREIGN SCHEMA")?;
             let (revealed, admin) = upstream.of(session, source, cancel).await?;
@@ -68,6 +71,9 @@ pub(crate) async fn run(
             import(session, upstream, names.iter().map(statement).collect(), cancel).await
         }
         CdcStatement::Resnapshot { tables, tag } => resnapshot(session, tables, tag, cancel).await,
+        CdcStatement::ResnapshotTopic { table } => {
+            Box::pin(crate::lost_deletes::resnapshot(session, table, cancel)).await
+        }
         CdcStatement::Verify { table } => verify(session, table, cancel).await,
     }
 }
@@ -110,6 +116,47 @@ async fn resolve(
         }
         _ => Err(Error::internal("no table is created")),
     }
+}
+
+/// Creates a source and its table, or neither.
+async fn create_with_source(
+    session: &mut Session,
+    upstream: &mut UpstreamConnection,
+    statements: &[String],
+    source: &str,
+    cancel: &CancelToken,
+) -> Result<StatementOutcome> {
+    if session.view.is_dry_run() {
+        return Err(Error::unsupported("a table with a CDC connector is not supported in APPLY")
+            .with_hint(
+                "Write CREATE SOURCE s WITH (...) and CREATE TABLE .. FROM s TABLE '...'.",
+            ));
+    }
+    let mut notices = vec![Notice::notice(format!("the table reads the new source \"{source}\""))];
+    let (is_own, mut names) = (session.begin_autocommit(), Vec::new());
+    let created = async {
+        for text in statements {
+            let create = match bind(session, text)?.as_ref() {
+                BoundStatement::CreateRelation(create) => create.as_ref().clone(),
+                BoundStatement::Cdc(statement) => {
+                    resolve(session, upstream, statement, cancel).await?
+                }
+                _ => return Err(Error::internal("no relation is created")),
+            };
+            notices.extend(steps::create_one(session, &create, cancel).await?.notices);
+            names.push((create.relation.schema_name, create.relation.name));
+        }
+        Ok(())
+    };
+    // A position would point into a text that the user has not written.
+    let created = created.await.map_err(Error::without_position);
+    commit::end_autocommit(session, is_own, created, cancel).await?;
+    let catalog = session.catalog();
+    let ids = names.iter().filter_map(|(schema, name)| Some(catalog.find_any(schema, name)?.id));
+    if is_own {
+        notices.extend(wait_briefly(session, &Vec::from_iter(ids), cancel).await);
+    }
+    Ok(StatementOutcome::done(CommandTag::Plain("CREATE TABLE".into())).with_notices(notices))
 }
 
 /// Creates all tables, or none.

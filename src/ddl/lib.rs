@@ -14,6 +14,7 @@ mod cdc_host;
 mod deploy;
 mod executor;
 mod jobs;
+mod lost_deletes;
 mod output;
 mod recover;
 mod repair;
@@ -24,6 +25,7 @@ mod store;
 #[cfg(test)]
 mod testing;
 mod upgrade;
+mod verify_sink;
 
 pub use cdc_host::cdc_host;
 pub use executor::{Ddl, resume};

@@ -237,7 +237,18 @@ impl MessageDecoder {
             None => None,
         };
         match (context.settings.format, record) {
-            (ChangeFormat::Plain | ChangeFormat::Debezium, None) => {}
+            (ChangeFormat::Plain, None) => {}
+            // Compaction may have removed the delete event before it. A key that does not identify
+            // a row is no error, since that event did.
+            (ChangeFormat::Debezium, None) => {
+                let deleted = columns.append(|row| {
+                    row.delete();
+                    context.fill(None, message, JsonProducer::Debezium, row, scratch)
+                });
+                if let Err(unknown @ DecodeFailure::UnknownSchema(_)) = deleted {
+                    return Err(unknown);
+                }
+            }
             (ChangeFormat::Debezium, Some(event)) => {
                 return context.change(event, message, columns, scratch);
             }

@@ -26,8 +26,35 @@ pub(crate) struct TableIo {
     pub relocation: Option<Arc<(String, String)>>,
 }
 
-/// One spelling for the schemes that name the same store.
+/// The object store's client drops empty segments from a key, so a new file must be named without.
+pub(crate) fn without_empty_segments(location: &str) -> String {
+    let Some((scheme, path)) =
+        location.split_once("://").filter(|_| !location.starts_with("file:"))
+    else {
+        return location.to_owned();
+    };
+    let mut path = path.to_owned();
+    while path.contains("//") {
+        path = path.replace("//", "/");
+    }
+    format!("{scheme}://{path}")
+}
+
+/// A file that another writer has put under such a key cannot be found.
+fn explain_missing(location: &str, error: Error) -> Error {
+    if is_missing(&error) && without_empty_segments(location) != location {
+        Error::unsupported(format!(
+            "file \"{location}\" cannot be read: its key has two slashes in a row"
+        ))
+        .with_hint("Rewrite the table's files.")
+    } else {
+        error
+    }
+}
+
+/// One spelling for the locations that name the same object.
 pub(crate) fn normalized(location: &str) -> String {
+    let location = &*without_empty_segments(location);
     match location.split_once(":/") {
         Some(("file" | "fs", path)) => format!("/{}", path.trim_start_matches('/')),
         Some(("s3a" | "s3n", rest)) => format!("s3:/{rest}"),
@@ -130,12 +157,15 @@ impl TableIo {
 
     pub async fn get(&self, location: &str) -> Result<Bytes> {
         let (store, name) = self.resolve(location, false).await?;
-        store.get_at_most(&name, MAX_METADATA_BYTES).await
+        store
+            .get_at_most(&name, MAX_METADATA_BYTES)
+            .await
+            .map_err(|of| explain_missing(location, of))
     }
 
     pub async fn get_range(&self, location: &str, range: Range<u64>) -> Result<Bytes> {
         let (store, name) = self.resolve(location, false).await?;
-        store.get_range(&name, range).await
+        store.get_range(&name, range).await.map_err(|of| explain_missing(location, of))
     }
 
     pub async fn put(&self, location: &str, bytes: Vec<u8>) -> Result<()> {

@@ -18,11 +18,13 @@ pub use format::metadata::{TableLineage, TableMetadata, TableSnapshot};
 pub use format::schema::{IcebergType, NestedField};
 pub use read::changes::{ChangePlanner, SnapshotChanges};
 pub use read::inspect::MetadataTable;
+pub use read::ledger::ChangedSlots;
 pub use read::scan::{FileSelection, ScannedRows, TableScanner};
 pub use table::IcebergTable;
 pub use write::committer::{SinkProgress, TableCommitter};
-pub use write::definition::TableDeclaration;
+pub use write::definition::{FieldBinding, TableDeclaration};
 pub use write::maintenance::MaintenancePolicy;
+pub use write::values::stored_rows;
 
 use eddyline_types::{Error, SqlState};
 

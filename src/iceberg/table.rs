@@ -4,7 +4,7 @@ use crate::catalog::folder::FolderVersion;
 use crate::catalog::rest::RestCatalog;
 use crate::catalog::{CatalogLocation, TableSettings};
 use crate::format::metadata::TableMetadata;
-use crate::io::{TableIo, normalized};
+use crate::io::{TableIo, normalized, without_empty_segments};
 use crate::write::definition::TableDeclaration;
 use eddyline_types::{Error, Result, SqlState};
 use futures::future::BoxFuture;
@@ -156,10 +156,10 @@ impl IcebergTable {
     /// Where new files of a kind go: `data` or `metadata`.
     pub(crate) fn folder(&self, kind: &str) -> String {
         let configured = self.metadata.properties.get(&format!("write.{kind}.path"));
-        configured.map_or_else(
+        without_empty_segments(&configured.map_or_else(
             || format!("{}/{kind}", self.metadata.location),
             |folder| folder.trim_end_matches('/').to_owned(),
-        )
+        ))
     }
 
     /// The start of the UUID in the name of each file that Eddyline writes for this table.

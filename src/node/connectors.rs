@@ -65,7 +65,8 @@ pub(super) fn open_source(
     let resources = resources(config);
     let paces = eddyline_connect::SharedPaces::default();
     Arc::new(move |opening: SourceOpenParams| {
-        let SourceOpenParams { relation, fragment, spec, index, count, offsets } = opening;
+        let SourceOpenParams { relation, fragment, spec, index, count, offsets, guarantee } =
+            opening;
         let capture = spec.is_cdc().then(|| CdcContext {
             source: relation,
             catalog: meta.watch_catalog(),
@@ -85,6 +86,7 @@ pub(super) fn open_source(
             pace: paces.of(fragment),
             is_private: false,
             resources: resources.clone(),
+            guarantee,
         };
         let vault = vault.clone();
         let meta = meta.clone();

@@ -3,6 +3,7 @@
 use super::abandoned_writes::AbandonedWrites;
 use super::locks::{LOCKS, LockStreamHeader, RemoteLockRequest, RemoteLockResponse, locks_lost};
 use super::locks::{QUIESCE, QUIESCE_WAIT};
+use super::services::WATCH_SINK;
 use super::services::{PeerPool, WRITE, WRONG_NODE};
 use arrow::array::BinaryArray;
 use bytes::Bytes;
@@ -10,6 +11,8 @@ use eddyline_actors::PeerDirectory;
 use eddyline_env::clock;
 use eddyline_protocol::control::table_not_running;
 use eddyline_protocol::control::{DmlChanges, DmlSink, LockTarget, RemoteLocks, WriteReceipt};
+use eddyline_protocol::node::NodeRole;
+use eddyline_protocol::sink_watch::{self, SinkWatchCall, SinkWatchReply};
 use eddyline_protocol::{chunk_bytes, codec};
 use eddyline_raft_meta::MetaHandle;
 use eddyline_rpc::{RpcConnection, RpcStream};
@@ -54,6 +57,7 @@ struct DmlRouterInner {
     abandoned: AbandonedWrites,
 }
 
+const WATCH_WAIT: std::time::Duration = std::time::Duration::from_secs(10);
 /// Larger writes use a stream instead of a call.
 const MAX_CALL_BYTES: usize = 1 << 20;
 
@@ -201,6 +205,27 @@ impl DmlSink for DmlRouter {
                 // A node that fails, or is of the last release, is drained without that.
                 connection.call(QUIESCE, Bytes::new(), 2 * QUIESCE_WAIT).await.ok();
             }
+        })
+    }
+
+    /// Asks all compute nodes, so that a shard which has lost its job cannot answer alone.
+    fn watch_sink(&self, call: SinkWatchCall) -> BoxFuture<'_, Result<SinkWatchReply>> {
+        Box::pin(async move {
+            let payload = Bytes::from(codec::encode(&call)?);
+            let ask = async |node: NodeId| {
+                let connection = self.inner.connect(node).await?;
+                let reply = connection.call(WATCH_SINK, payload.clone(), WATCH_WAIT).await;
+                let reply = reply.and_then(|bytes| codec::decode::<Option<SinkWatchReply>>(&bytes));
+                reply.transpose().filter(|reply| {
+                    !reply.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unavailable)
+                })
+            };
+            let nodes = self.inner.meta.nodes().into_iter();
+            let nodes = nodes.filter(|(_, node)| node.has_role(NodeRole::Compute));
+            let replies = futures::future::join_all(nodes.map(|(node, _)| ask(node))).await;
+            let mut replies = replies.into_iter().flatten();
+            let only = replies.next().filter(|_| replies.next().is_none());
+            only.unwrap_or_else(|| Err(sink_watch::lost()))
         })
     }
 

@@ -28,6 +28,8 @@ pub const DELAYS: u32 = 0x204;
 /// RPC method that returns when a node's connectors have the options of a catalog version. Earlier
 /// releases reject it.
 pub const WAIT_FOR_OPTIONS: u32 = 0x205;
+/// RPC method of [`eddyline_protocol::sink_watch`]. Earlier releases reject it.
+pub const WATCH_SINK: u32 = 0x207;
 /// The table's queue has moved to another node. Internal: clients never see it.
 pub const WRONG_NODE: SqlState = SqlState("ED003");
 
@@ -116,6 +118,10 @@ impl RpcHandler for NodeServices {
                     .wait_for(codec::decode(&payload)?)
                     .await
                     .map(|()| Bytes::new());
+            }
+            if method == WATCH_SINK {
+                let reply = self.worker()?.serve_sink_watch(codec::decode(&payload)?)?;
+                return Ok(codec::encode(&reply)?.into());
             }
             if method == DELAYS {
                 return Ok(codec::encode(&self.worker()?.delays())?.into());

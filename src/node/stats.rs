@@ -3,11 +3,12 @@
 use super::services::{DELAYS, PeerPool, STATS};
 use bytes::Bytes;
 use eddyline_actors::{PeerDirectory, ShardDetail, SinkDetail, SourceDetail, StreamWorker};
-use eddyline_protocol::codec;
+use eddyline_protocol::codec::{self, added_in, since};
 use eddyline_protocol::control::StatsByJob;
+use eddyline_protocol::guarantee::GuaranteeCheck;
 use eddyline_protocol::node::NodeRole;
 use eddyline_raft_meta::MetaHandle;
-use eddyline_types::{NodeId, Result};
+use eddyline_types::{JobId, NodeId, ObjectId, Result};
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -23,6 +24,9 @@ pub struct ComputeStats {
     /// One entry per source split.
     pub sources: Vec<SourceDetail>,
     pub sinks: Vec<SinkDetail>,
+    /// See [`StreamWorker::guarantee_checks`].
+    #[serde(serialize_with = "added_in::<27, _, _>", deserialize_with = "since::<27, _, _>")]
+    pub guarantees: Vec<(ObjectId, JobId, GuaranteeCheck)>,
     /// They come from a call of their own.
     #[serde(skip)]
     pub delays: Vec<eddyline_protocol::delay::StageDelay>,
@@ -36,6 +40,7 @@ impl ComputeStats {
             shards: worker.shards(),
             sources: worker.sources(),
             sinks: worker.sinks(),
+            guarantees: worker.guarantee_checks(),
             delays: Vec::new(),
         }
     }
@@ -54,6 +59,7 @@ impl ComputeStats {
         self.shards.extend(other.shards);
         self.sources.extend(other.sources);
         self.sinks.extend(other.sinks);
+        self.guarantees.extend(other.guarantees);
         self.delays.extend(other.delays);
     }
 

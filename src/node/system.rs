@@ -11,6 +11,7 @@ use crate::config::Config;
 use eddyline_actors::{OperatorDetail, ShardDetail, SinkDetail, SourceDetail, StreamWorker};
 use eddyline_env::{clock, spawn};
 use eddyline_protocol::control::StatsByJob;
+use eddyline_protocol::guarantee::GuaranteeCheck;
 use eddyline_protocol::node::{NodeInfo, NodeRole};
 use eddyline_protocol::{BarrierKind, StoreVersion};
 use eddyline_raft_meta::epochs;
@@ -21,7 +22,7 @@ use eddyline_system::{
     BarrierRow, DomainRow, NodeRow, OperatorRow, SettingRow, ShardRow, SinkRow, SourceRow,
     SystemState,
 };
-use eddyline_types::NodeId;
+use eddyline_types::{JobId, NodeId, ObjectId};
 use futures::future::BoxFuture;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -249,6 +250,10 @@ impl SystemState for NodeSystemState {
             is_stopped: s.is_stopped,
         };
         self.stats(StreamWorker::sinks, |f| f.sinks.clone()).into_iter().map(row).collect()
+    }
+
+    fn guarantee_checks(&self) -> Vec<(ObjectId, JobId, GuaranteeCheck)> {
+        self.stats(StreamWorker::guarantee_checks, |f| f.guarantees.clone())
     }
 
     fn delays(&self) -> Vec<eddyline_protocol::delay::StageDelay> {

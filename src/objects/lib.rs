@@ -386,7 +386,7 @@ impl ObjectStorage {
         let name = format!("probe/{:016x}", eddyline_env::random::next_u64());
         let bytes = Bytes::from_static(b"eddyline");
         self.put(&name, bytes.clone()).await?;
-        let (read, listed, ()) = futures::future::join3(
+        let (read, listed, _) = futures::future::join3(
             self.get(&name),
             self.list("probe/"),
             self.probe_conditional_write(&name, bytes.clone()),
@@ -407,9 +407,9 @@ impl ObjectStorage {
     }
 
     /// Checks that a remote store refuses to create an object that exists. See
-    /// [`RequestStats::lacks_conditional_writes`].
-    pub async fn probe_conditional_write(&self, existing: &str, bytes: Bytes) {
-        let Some(remote) = &self.remote else { return };
+    /// [`RequestStats::lacks_conditional_writes`]. `None`: that is unknown.
+    pub async fn probe_conditional_write(&self, existing: &str, bytes: Bytes) -> Option<bool> {
+        let remote = self.remote.as_ref()?;
         // Retries would turn a temporary error, which proves nothing, into a persistent one.
         let write = remote.operator.write_with(existing, bytes).if_not_exists(true).into_future();
         let is_supported = match eddyline_env::clock::timeout(url::TIMEOUT, write).await {
@@ -417,7 +417,7 @@ impl ObjectStorage {
             Some(Err(error)) if !error.is_temporary() => {
                 error.kind() == opendal::ErrorKind::ConditionNotMatch
             }
-            _ => return,
+            _ => return None,
         };
         remote.transport.set_conditional_writes(is_supported);
         if !is_supported {
@@ -427,6 +427,7 @@ impl ObjectStorage {
                  it may repeat rows after a failover"
             );
         }
+        Some(is_supported)
     }
 
     async fn fault(&self) -> Option<RequestFault> {

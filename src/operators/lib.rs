@@ -26,6 +26,7 @@ pub mod ordered;
 pub mod recursion;
 pub mod row_errors;
 pub mod sink;
+mod sink_watch;
 pub mod spilling;
 pub mod state;
 pub mod time;
@@ -40,3 +41,4 @@ pub use operator::{
 };
 pub use row_errors::nullable;
 pub use sink::SinkLogProgress;
+pub use sink_watch::SinkWatches;

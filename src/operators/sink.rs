@@ -6,6 +6,7 @@
 //! The log is a singleton, so positions are totally ordered.
 
 use crate::arrivals::ArrivalTimes;
+use crate::sink_watch::SinkWatches;
 use crate::spilling::{DivisibleInput, SuspendedEpoch};
 use crate::state::consolidation::{ConsolidatedChunk, ConsolidatedRow};
 use crate::state::write::StateTable;
@@ -51,6 +52,7 @@ pub struct SinkLogProgress {
     pub written: AtomicI64,
     /// All changes before this position are delivered.
     pub delivered: AtomicI64,
+    pub watches: SinkWatches,
     rejected: Mutex<PendingRejections>,
     arrivals: Mutex<ArrivalTimes>,
     /// By the position that the log had reached, ascending.
@@ -150,6 +152,7 @@ pub struct SinkLogWriter {
     first: i64,
     first_epoch: Option<i64>,
     loaded: bool,
+    is_watchable: bool,
     /// When to go on, if delivered rows are left after the last checkpoint.
     truncates_at: Option<u64>,
 }
@@ -163,6 +166,7 @@ impl SinkLogWriter {
         table: &dyn Fn(eddyline_types::TableId) -> Result<TableDesc>,
         handover: Arc<SinkLogProgress>,
     ) -> Result<Self> {
+        handover.watches.reset(None, 0);
         let log = table(node.changes)?;
         // A table would apply the deletion of key 1.00 to the new row of key 1.0.
         let is_canonical = |at: usize| {
@@ -193,6 +197,7 @@ impl SinkLogWriter {
             first: 0,
             first_epoch: None,
             loaded: false,
+            is_watchable: false,
             truncates_at: None,
         })
     }
@@ -207,6 +212,7 @@ impl SinkLogWriter {
         let rows = changes.len();
         let positions = Int64Array::from_iter_values(self.next..self.next + rows as i64);
         self.next += rows as i64;
+        self.handover.watches.record(columns, self.next)?;
         let mut all: Vec<ArrayRef> = vec![Arc::new(positions), Arc::new(Int16Array::from(changes))];
         all.extend(columns.iter().cloned());
         let keys = self.log.keys(&all, rows)?;
@@ -216,6 +222,16 @@ impl SinkLogWriter {
             rows: self.log.batch(all, rows)?,
             tombstones: None,
         });
+        Ok(())
+    }
+
+    /// Appends what `VERIFY SINK .. REPAIR` sends again.
+    fn append_resent(&mut self, cx: &mut OpContext) -> Result<()> {
+        for chunk in self.handover.watches.take_resent().iter().filter(|of| !of.is_empty()) {
+            let kind = |row| if chunk.weight(row) > 0 { change::PUT } else { change::DELETE };
+            self.append(chunk.batch().columns(), (0..chunk.num_rows()).map(kind).collect(), cx)?;
+        }
+        self.handover.watches.end_resending();
         Ok(())
     }
 
@@ -379,7 +395,10 @@ impl Operator for SinkLogWriter {
         {
             self.handover.arrivals().note(position, cx.now_micros / 1000, head);
         }
-        cx.is_changed |= self.truncates_at.is_some();
+        if !std::mem::replace(&mut self.is_watchable, true) {
+            self.handover.watches.reset(Some(self.rows.desc.clone()), self.next);
+        }
+        cx.is_changed |= self.handover.watches.expire(cx.now_micros) || self.truncates_at.is_some();
         self.truncates_at = self.truncates_at.map(|_| cx.now_micros + TRUNCATION_PAUSE_MICROS);
         let may_cancel_out = barrier.kind == BarrierKind::Spill && self.mode != SinkMode::Appends;
         if !barrier.writes_state()
@@ -399,6 +418,7 @@ impl Operator for SinkLogWriter {
         }
         self.truncates_at =
             (delivered > self.first).then_some(cx.now_micros + TRUNCATION_PAUSE_MICROS);
+        self.append_resent(cx)?;
         if self.mode == SinkMode::Appends {
             for chunk in &changes {
                 self.append_new_rows(chunk, cx)?;
@@ -437,7 +457,8 @@ impl Operator for SinkLogWriter {
     }
 
     fn memory_bytes(&self) -> usize {
-        self.changes.iter().map(Chunk::size_bytes).sum()
+        self.changes.iter().map(Chunk::size_bytes).sum::<usize>()
+            + self.handover.watches.memory_bytes()
     }
 }
 

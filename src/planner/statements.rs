@@ -66,6 +66,9 @@ fn bind_tree(binder: &Binder<'_>) -> Result<BoundStatement> {
         StatementTree::Object(tree) => objects::bind_object(binder, tree),
         StatementTree::Admin(command) => Ok(BoundStatement::Admin(command.clone())),
         StatementTree::Verify { view } => verify::bind_verify(binder, view),
+        StatementTree::VerifySink { sink, repairs } => {
+            verify::bind_verify_sink(binder, sink, *repairs)
+        }
         StatementTree::Transaction(tree) => session::bind_transaction(binder, tree),
         StatementTree::Database(tree) => databases::bind(binder, tree),
         StatementTree::Explain { inner, analyze: false, json } => {

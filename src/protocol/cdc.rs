@@ -19,6 +19,8 @@ pub const POSTGRES_CDC: &str = "postgres-cdc";
 pub const MYSQL_CDC: &str = "mysql-cdc";
 /// The connector of MongoDB sources.
 pub const MONGODB_CDC: &str = "mongodb-cdc";
+/// The option of a source that is dropped with its last table.
+pub const DROP_WITH_TABLES: &str = "drop_with_tables";
 /// The connector of `CREATE TABLE .. FROM source`. The source is the only relation that such a
 /// table depends on.
 pub const CDC_TABLE: &str = "cdc-table";

@@ -34,6 +34,7 @@
 
 use crate::barrier::Barrier;
 use crate::catalog::Job;
+use crate::sink_watch::{SinkWatchCall, SinkWatchReply};
 use crate::version::VersionDelta;
 use arrow::array::BinaryArray;
 use async_trait::async_trait;
@@ -262,6 +263,11 @@ pub trait DmlSink: Send + Sync + 'static {
     /// Lets the transactions that hold locks on a node end, before it is drained.
     fn quiesce(&self, _node: NodeId) -> BoxFuture<'_, ()> {
         Box::pin(std::future::ready(()))
+    }
+
+    /// Calls the shard of a sink, wherever it runs. Fails with SQLSTATE 40001 if it does not.
+    fn watch_sink(&self, _call: SinkWatchCall) -> BoxFuture<'_, Result<SinkWatchReply>> {
+        Box::pin(std::future::ready(Err(crate::sink_watch::lost())))
     }
 
     /// An empty lock set for a session, held on the tables' node; `None` if this process manages

@@ -27,6 +27,7 @@ pub(crate) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn Tabl
     let ctx = ctx.clone();
     let table = match name {
         "health" => super::health_tables::table(ctx),
+        "guarantees" => super::guarantees::table(ctx),
         "usage" => super::usage::usage(ctx),
         "history" => super::usage::history(ctx).ok()?,
         "jobs" => jobs(ctx),
@@ -67,6 +68,7 @@ pub(crate) fn table(ctx: &SystemTableContext, name: &str) -> Option<Arc<dyn Tabl
             | "operators"
             | "sources"
             | "sinks"
+            | "guarantees"
             | "cdc_sources"
             | "cdc_tables"
             | "watermarks"

@@ -38,6 +38,32 @@ system_tables! {
         created_at: TimestampValue,
     }
 
+    /// One row per source, sink and table with a connector: its delivery guarantee, given the
+    /// settings of the other system.
+    guarantees: GuaranteesRow {
+        /// Relation ID.
+        id: i32,
+        /// Schema of the relation.
+        schema: String,
+        /// Name of the relation.
+        name: String,
+        /// Kind of relation.
+        kind: String,
+        /// Name of the connector.
+        connector: String,
+        /// What its options ask for: `exactly once`, `idempotent`, `at least once` or
+        /// `at most once`.
+        requested: String,
+        /// What holds: the same, a weaker one, or `best effort`. NULL until it is checked.
+        guarantee: Option<String>,
+        /// What limits the guarantee.
+        caveat: Option<String>,
+        /// What would make it stronger.
+        remedy: Option<String>,
+        /// When the other system's settings were last read.
+        checked_at: TimestampValue,
+    }
+
     /// One row per source, table, view, index and sink: whether it keeps up with the outside world,
     /// and why not.
     health: HealthRow {

@@ -16,6 +16,7 @@ mod errors;
 pub mod external_table;
 mod format_type;
 pub mod functions;
+mod guarantees;
 pub mod health;
 pub mod health_tables;
 mod index_methods;

@@ -1,6 +1,7 @@
 //! Runtime state of a node, for `eddy_catalog`. Implemented by `Node`, which knows every engine.
 
 use eddyline_protocol::control::StatsByJob;
+use eddyline_protocol::guarantee::{GuaranteeCheck, RequestedGuarantee};
 use eddyline_protocol::visibility::HIDDEN;
 use eddyline_protocol::{Catalog, StoreVersion};
 use eddyline_store::StoreStats;
@@ -39,6 +40,16 @@ pub trait SystemState: Send + Sync + 'static {
     /// Sinks that deliver to a target.
     fn sinks(&self) -> Vec<SinkRow> {
         Vec::new()
+    }
+
+    /// The last check of each sink's peer, and of each source's by the job that reads it.
+    fn guarantee_checks(&self) -> Vec<(ObjectId, JobId, GuaranteeCheck)> {
+        Vec::new()
+    }
+
+    /// What the options of a relation's connector ask for; the frontend parses them.
+    fn requested_guarantee(&self, _of: &eddyline_protocol::Relation) -> Option<RequestedGuarantee> {
+        None
     }
 
     /// How long data waits in each shard.

@@ -373,6 +373,7 @@ impl ShardRegistry {
                     index,
                     count,
                     offsets: BTreeMap::new(),
+                    guarantee: Default::default(),
                 };
                 let (open, rows) = (self.config().open_source.clone(), self.config().source_rows);
                 (

@@ -1,10 +1,10 @@
 //! Options that all connectors have: `source_rate_limit` and `sink_rate_limit` (rows per second; 0
-//! is a pause), `paused`, `on_error`.
+//! is a pause), `paused`, `on_error`, `validate`.
 
 pub(crate) mod redact;
 pub(crate) mod shared_reader;
 
-use crate::options::invalid;
+use crate::options::{OptionReader, invalid};
 use crate::source::rate_limit::{RowRateLimiter, SharedPace};
 use crate::{SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SourceBatch, SourceReader};
 use async_trait::async_trait;
@@ -16,7 +16,8 @@ use std::sync::Arc;
 
 const SOURCE_LIMIT: &str = "source_rate_limit";
 const SINK_LIMIT: &str = "sink_rate_limit";
-const COMMON: [&str; 5] = [FRESHNESS, SOURCE_LIMIT, SINK_LIMIT, "paused", "on_error"];
+const VALIDATE: &str = "validate";
+const COMMON: [&str; 6] = [FRESHNESS, SOURCE_LIMIT, SINK_LIMIT, "paused", "on_error", VALIDATE];
 
 /// How to handle a record that a source cannot decode, or a row that a sink's target rejects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +42,8 @@ pub(crate) struct CommonOptions {
     /// Rows per second; 0 if it is paused.
     pub(crate) limit: Option<u64>,
     pub(crate) on_error: OnError,
+    /// The peer is checked.
+    pub(crate) validates: bool,
     pub(crate) own: ConnectorSpec,
 }
 
@@ -57,7 +60,8 @@ pub(crate) fn of_source(spec: &ConnectorSpec) -> Result<CommonOptions> {
             ));
         }
     };
-    Ok(CommonOptions { limit: take_limit(&mut own, SOURCE_LIMIT)?, on_error, own })
+    let validates = take_validate(&mut own)?;
+    Ok(CommonOptions { limit: take_limit(&mut own, SOURCE_LIMIT)?, on_error, validates, own })
 }
 
 pub(crate) fn of_sink(spec: &ConnectorSpec) -> Result<CommonOptions> {
@@ -77,7 +81,19 @@ pub(crate) fn of_sink(spec: &ConnectorSpec) -> Result<CommonOptions> {
     if let Some(text) = own.options.remove(FRESHNESS).filter(|_| freshness_target(spec).is_none()) {
         return Err(invalid(FRESHNESS, &text, "a positive duration, such as '5 seconds'"));
     }
-    Ok(CommonOptions { limit: take_limit(&mut own, SINK_LIMIT)?, on_error, own })
+    let validates = take_validate(&mut own)?;
+    Ok(CommonOptions { limit: take_limit(&mut own, SINK_LIMIT)?, on_error, validates, own })
+}
+
+fn take_validate(spec: &mut ConnectorSpec) -> Result<bool> {
+    let validates = OptionReader::new(&spec.options).flag(VALIDATE, true)?;
+    spec.options.remove(VALIDATE);
+    Ok(validates)
+}
+
+/// Whether a connector has `validate = 'false'`.
+pub fn skips_validation(spec: &ConnectorSpec) -> bool {
+    OptionReader::new(&spec.options).flag(VALIDATE, true).is_ok_and(|validates| !validates)
 }
 
 /// A sink's `freshness`.
@@ -119,7 +135,7 @@ pub fn needs_connection_check(
     old: &BTreeMap<String, String>,
     new: &BTreeMap<String, String>,
 ) -> bool {
-    changed(old, new).next().is_some()
+    changed(old, new).next().is_some() || old.get(VALIDATE) != new.get(VALIDATE)
 }
 
 /// A reader that fails at the first undecodable record.

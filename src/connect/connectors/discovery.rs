@@ -121,37 +121,42 @@ async fn sample_topic(spec: &ConnectorSpec, access: &AccessPolicy) -> Result<Inf
 }
 
 /// A warning if an authorized source finds no files or topics, or does not reach its schema
-/// registry. They may still come.
+/// registry. They may still come. Fails if a store or registry refuses its credentials.
 pub fn source_warning<'a>(
     spec: &'a ConnectorSpec,
     access: &'a AccessPolicy,
-) -> BoxFuture<'a, Option<String>> {
+) -> BoxFuture<'a, Result<Option<String>>> {
+    let warn = |error: Error, warning: String| match error.sqlstate() {
+        SqlState::INSUFFICIENT_PRIVILEGE => Err(Error::user(error.sqlstate(), error.message())
+            .with_hint("Correct the credentials, or skip this check with validate = 'false'.")),
+        _ => Ok(Some(warning)),
+    };
     Box::pin(async move {
         if let Some(registry) =
             MessageFormat::parse(spec, 1).ok().and_then(|format| format.schemas.registry)
             && let Err(error) = registry.probe(PROBE_TIMEOUT).await
         {
-            return Some(format!("{error}; the source keeps trying"));
+            return warn(error.clone(), format!("{error}; the source keeps trying"));
         }
         if spec.options.contains_key("topic.pattern")
-            && crate::connectors::kafka::count_topics(common::of_source(spec).ok()?.own)
-                .await
-                .ok()?
-                == 0
+            && let Ok(0) =
+                crate::connectors::kafka::count_topics(common::of_source(spec)?.own).await
         {
-            return Some(
-                "no topic matches option \"topic.pattern\"; the source waits for topics".to_owned(),
-            );
+            let warning = "no topic matches option \"topic.pattern\"; the source waits for topics";
+            return Ok(Some(warning.to_owned()));
         }
-        connectors::place(spec).ok()??;
+        if !matches!(connectors::place(spec), Ok(Some(_))) {
+            return Ok(None);
+        }
         match clock::timeout(PROBE_TIMEOUT, FileSnapshot::list(spec, access)).await {
-            Some(listed) => {
-                listed.err().map(|error| format!("{}; the source waits for files", error.message()))
+            Some(Ok(_)) => Ok(None),
+            Some(Err(error)) => {
+                warn(error.clone(), format!("{}; the source waits for files", error.message()))
             }
-            None => Some(format!(
+            None => Ok(Some(format!(
                 "the store has not listed the files within {} s; the source keeps trying",
                 PROBE_TIMEOUT.as_secs()
-            )),
+            ))),
         }
     })
 }

@@ -2,11 +2,14 @@
 
 use super::ignored::IgnoredOptions;
 use crate::access::{AccessPolicy, FileLocation};
+use crate::guarantee::{Inspection, by_exactly_once};
 use crate::messages::{self, UndecodedRecord};
 use crate::sink::{SinkWriter, SinkWriterParams};
+use crate::sink_target::{TargetParams, TargetReader};
 use crate::{ColumnDefaults, ReaderStart, SourceReader};
 use arrow::array::RecordBatch;
 use eddyline_protocol::ConnectorSpec;
+use eddyline_protocol::guarantee::{Caveat, Delivery};
 use eddyline_types::{Error, Result};
 use futures::future::BoxFuture;
 
@@ -27,6 +30,9 @@ pub(super) type ReplayFn = for<'a> fn(
 
 pub(super) type UnsubscribeFn = fn(ConnectorSpec, String) -> BoxFuture<'static, Result<()>>;
 
+pub(super) type OpenTargetFn =
+    fn(TargetParams) -> BoxFuture<'static, Result<Box<dyn TargetReader>>>;
+
 /// The code of a connector.
 pub(super) struct Connector {
     pub source: Option<SourceConnector>,
@@ -40,6 +46,14 @@ pub(super) struct Connector {
     pub ignored: fn(&mut IgnoredOptions<'_>, bool),
     /// Ends the subscription of the reader with this name, if its source acknowledges messages.
     pub unsubscribe: Option<UnsubscribeFn>,
+    /// The guarantee that its options ask for, given whether it is a sink.
+    pub delivery: fn(&ConnectorSpec, bool) -> (Delivery, Option<Caveat>),
+    pub inspect_source: Option<Inspection>,
+    pub inspect_sink: Option<Inspection>,
+    /// The options that make the connection check create something.
+    pub set_up_options: &'static [&'static str],
+    /// `None`: the target has no keys, or cannot be read.
+    pub open_target: Option<OpenTargetFn>,
 }
 
 pub(super) struct SourceConnector {
@@ -66,6 +80,11 @@ pub(super) const EMPTY_CONNECTOR: Connector = Connector {
     place: None,
     ignored: |_, _| {},
     unsubscribe: None,
+    delivery: |spec, _| by_exactly_once(spec),
+    inspect_source: None,
+    inspect_sink: None,
+    set_up_options: &[],
+    open_target: None,
 };
 
 pub(super) const SOURCE: SourceConnector = SourceConnector {

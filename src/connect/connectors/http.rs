@@ -16,6 +16,7 @@ use eddyline_formats::message::{MessageEncoder, RowEncoder};
 use eddyline_objects::{HttpClient, HttpSettings};
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::connector::options::redacted;
+use eddyline_protocol::guarantee::{Caveat, Delivery};
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use ring::hmac;
 use std::time::Duration;
@@ -225,5 +226,9 @@ pub(super) const CONNECTOR: Connector = Connector {
         }),
     }),
     alterable: &["http.", "signature."],
+    delivery: |_, _| {
+        let remedy = "Let the receiver drop requests whose Idempotency-Key it has seen.";
+        (Delivery::AtLeastOnce, Some(Caveat::advice("a request may be repeated", remedy)))
+    },
     ..EMPTY_CONNECTOR
 };

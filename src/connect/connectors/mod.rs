@@ -8,6 +8,7 @@ pub mod datagen;
 pub(crate) mod discovery;
 mod entry;
 pub(crate) mod file;
+pub(crate) mod guarantees;
 mod http;
 pub(crate) mod iceberg;
 mod ignored;
@@ -27,6 +28,7 @@ use crate::access::{AccessPolicy, FileLocation};
 use crate::common::{self, PausedReader, StrictReader, ThrottledReader};
 use crate::messages::UndecodedRecord;
 use crate::sink::{SinkWriter, SinkWriterParams};
+use crate::sink_target::{SinkTargetReader, TargetParams};
 use crate::{ColumnDefaults, ReaderStart, SourceReader};
 use arrow::array::RecordBatch;
 use database::cdc;
@@ -122,6 +124,24 @@ pub fn validate(spec: &ConnectorSpec) -> Result<()> {
     (source(spec)?.validate)(&common.own)
 }
 
+/// Rejects `validate = 'false'` for a new connector whose connection check creates something.
+pub fn check_may_skip_validation(spec: &ConnectorSpec) -> Result<()> {
+    if spec.is_cdc() {
+        return Err(Error::unsupported(
+            "validate = 'false' is not supported for change data capture",
+        )
+        .with_detail("CREATE prepares the database for reading its log."));
+    }
+    let mut options = crate::options::OptionReader::new(&spec.options);
+    for name in find(spec).map_or(&[][..], |connector| connector.set_up_options) {
+        if options.flag(name, false)? {
+            let message = format!("option \"{name}\" needs validate = 'true'");
+            return Err(crate::options::refused(message));
+        }
+    }
+    Ok(())
+}
+
 /// Checks that a source's external system is reachable. Takes a few seconds at most.
 pub async fn check_connection(spec: &ConnectorSpec, access: &AccessPolicy) -> Result<()> {
     let Some(check_connection) = source(spec)?.check_connection else { return Ok(()) };
@@ -143,6 +163,9 @@ pub fn open(spec: &ConnectorSpec, mut start: ReaderStart) -> Result<Box<dyn Sour
     if common.limit.is_some() {
         // Barriers would wait for the pace.
         start.resources.epoch_bytes = 0;
+    }
+    if start.index == 0 {
+        guarantees::arm_source(&start.guarantee, &common);
     }
     let pace = start.pace.clone();
     let reader = open(&common.own, start)?;
@@ -239,10 +262,33 @@ pub async fn open_sink(opening: SinkWriterParams) -> Result<Box<dyn SinkWriter>>
     let open = sink(&spec)?.open.ok_or_else(|| {
         Error::internal(format!("connector \"{}\" has no writer", spec.connector))
     })?;
-    common::throttled(
-        &spec,
-        open(SinkWriterParams { spec: common::of_sink(&spec)?.own, ..opening }).await?,
-    )
+    let common = common::of_sink(&spec)?;
+    guarantees::arm_sink(&opening, &common);
+    common::throttled(&spec, open(SinkWriterParams { spec: common.own, ..opening }).await?)
+}
+
+/// Opens an authorized sink's target for reading.
+pub async fn open_target(mut params: TargetParams) -> Result<SinkTargetReader> {
+    let open = find(&params.spec).and_then(|connector| connector.open_target).ok_or_else(|| {
+        let connector = &params.spec.connector;
+        Error::unsupported(format!("VERIFY SINK is not supported for connector \"{connector}\""))
+            .with_detail("Its target has no keys, or cannot be read.")
+    })?;
+    params.spec = common::of_sink(&params.spec)?.own;
+    Ok(SinkTargetReader::new(open(params.clone()).await?, &params))
+}
+
+/// Whether two sinks may write into the same set of keys. Addresses are not compared, because one
+/// server can have several.
+pub fn shares_target(one: &ConnectorSpec, other: &ConnectorSpec) -> bool {
+    const NAMES: [&str; 7] =
+        ["topic", "table", "table.name", "table.id", "clickhouse.table", "index", "key_format"];
+    let name = |spec: &ConnectorSpec| {
+        let found =
+            NAMES.iter().find_map(|of| spec.options.get(*of).or(spec.encode_options.get(*of)));
+        found.map(|name| name.rsplit('.').next().unwrap_or_default().to_lowercase())
+    };
+    one.sink_target() == other.sink_target() && name(one) == name(other)
 }
 
 /// An option that differs in `new` although ALTER may not change it.

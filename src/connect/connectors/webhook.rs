@@ -11,6 +11,7 @@ use eddyline_formats::convert::FieldMapping;
 use eddyline_formats::json::{self, JsonOptions, JsonReader, JsonRecord};
 use eddyline_formats::{ColumnDefaults, Datum, RowBatchBuilder, base64, hexadecimal};
 use eddyline_protocol::ConnectorSpec;
+use eddyline_protocol::guarantee::{Caveat, Delivery};
 use eddyline_types::sql_types::is_json;
 use eddyline_types::{Error, Result, SqlState};
 use ring::hmac;
@@ -272,6 +273,13 @@ pub(super) const CONNECTOR: Connector = Connector {
     source: Some(SourceConnector { validate: |spec| WebhookSpec::parse(spec).map(drop), ..SOURCE }),
     alterable: &["signature."],
     ignored: |options, _| options.webhook(),
+    delivery: |spec, _| match spec.key.is_empty() {
+        true => {
+            let remedy = "Give the table a primary key.";
+            (Delivery::AtLeastOnce, Some(Caveat::advice("a sender may repeat a request", remedy)))
+        }
+        false => (Delivery::Idempotent, None),
+    },
     ..EMPTY_CONNECTOR
 };
 

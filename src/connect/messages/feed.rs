@@ -104,6 +104,11 @@ impl FeedBatch {
         FeedBatch { split: split.to_owned(), ..FeedBatch::default() }
     }
 
+    pub fn note_warning(&mut self, message: impl Into<String>) {
+        self.note_gap(message);
+        self.errors.last_mut().into_iter().for_each(|record| record.is_warning = true);
+    }
+
     /// Records that messages are lost.
     pub fn note_gap(&mut self, message: impl Into<String>) {
         self.errors.push(error_at(

@@ -4,6 +4,7 @@ pub(crate) mod encodings;
 pub(crate) mod feed;
 pub(crate) mod in_flight;
 pub(crate) mod rows;
+pub(crate) mod schema_guids;
 pub(crate) mod schema_registry;
 pub(crate) mod sink_format;
 
@@ -91,6 +92,7 @@ impl MessageFormat {
             decoder,
             schemas: self.schemas.clone(),
             glue_versions: GlueVersions::default(),
+            guids: Default::default(),
         })
     }
 }
@@ -100,6 +102,7 @@ pub(crate) struct RegistryDecoder {
     decoder: MessageDecoder,
     schemas: SchemaOrigin,
     glue_versions: GlueVersions,
+    guids: schema_guids::SchemaGuids,
 }
 
 impl RegistryDecoder {
@@ -108,7 +111,13 @@ impl RegistryDecoder {
         &mut self.decoder.columns
     }
 
-    /// Calls `decode` with a key and a value in Confluent's wire format, if they are in Glue's.
+    /// Whether it is one of Confluent's kind.
+    pub(crate) fn has_registry(&self) -> bool {
+        self.schemas.registry.is_some()
+    }
+
+    /// Calls `decode` with a key and a value in Confluent's wire format with IDs, if they are in
+    /// Glue's or have GUIDs.
     pub(crate) fn with_wire_format(
         &mut self,
         [key, value]: [Option<&[u8]>; 2],
@@ -126,6 +135,8 @@ impl RegistryDecoder {
             reframed[1] = value
                 .map(|value| self.glue_versions.reframe(value)?.ok_or_else(lacks_header))
                 .transpose()?;
+        } else if self.has_registry() {
+            reframed = [key, value].map(|part| self.guids.reframe(part?));
         }
         decode(
             &mut self.decoder,
@@ -139,10 +150,13 @@ impl RegistryDecoder {
         id: u32,
     ) -> BoxFuture<'static, Result<Result<SchemaSource>>> {
         let schemas = self.schemas.clone();
-        let version = self.glue_versions.id(id);
+        let (version, guid) = (self.glue_versions.id(id), self.guids.guid(id));
         Box::pin(async move {
             match (schemas.registry, schemas.glue.zip(version)) {
-                (Some(registry), _) => registry.schema(id, schemas.kind).await,
+                (Some(registry), _) => match guid {
+                    Some(guid) => registry.schema_by_guid(&guid, schemas.kind).await,
+                    None => registry.schema(id, schemas.kind).await,
+                },
                 (_, Some((glue, version))) => glue.schema(version).await,
                 (None, None) => Ok(Err(Error::user(
                     SqlState::UNDEFINED_OBJECT,
@@ -160,6 +174,7 @@ impl RegistryDecoder {
     pub(crate) fn forget(&mut self, id: u32) {
         self.decoder.forget(id);
         self.glue_versions.forget(id);
+        self.guids.forget(id);
     }
 }
 

@@ -1,6 +1,7 @@
 //! Decodes messages into rows and error records, fetching their schemas from a registry.
 
 use crate::messages::in_flight::InFlightRequest;
+use crate::messages::schema_guids::with_header;
 use crate::messages::{MessageFormat, RegistryDecoder};
 use crate::options::OptionReader;
 use crate::{ColumnDefaults, error_at};
@@ -45,6 +46,11 @@ pub(crate) trait BrokerMessage {
     fn key_and_value(&self) -> [Option<&[u8]>; 2];
 
     fn metadata(&self, part: &MessageMetadata) -> Datum<'_>;
+
+    /// The headers that name the schemas of the key and the value.
+    fn schema_headers(&self) -> [Option<&[u8]>; 2] {
+        [None, None]
+    }
 
     /// For an error record.
     fn position(&self) -> serde_json::Value;
@@ -177,6 +183,11 @@ impl MessageRows {
 
     pub(crate) fn take(&mut self, message: &impl BrokerMessage) -> MessageOutcome {
         let [key, value] = message.key_and_value();
+        let has_registry = self.decoder.has_registry();
+        let headers = if has_registry { message.schema_headers() } else { [None, None] };
+        // An error record then has all that a replay needs.
+        let [key, value] = [with_header(headers[0], key), with_header(headers[1], value)];
+        let [key, value] = [key.as_deref(), value.as_deref()];
         let decoded = self.decoder.with_wire_format([key, value], |decoder, [key, value]| {
             let metadata = |row: &mut RowBuilder<'_>| {
                 self.columns

@@ -1,8 +1,11 @@
 //! Schema registries that speak Confluent's HTTP protocol.
 
 use crate::access::{MAX_WHOLE_BYTES, too_large};
+use crate::network::expiring::CredentialCache;
+use crate::network::oauth::ClientCredentials;
+use crate::network::service_client::HTTP_SCHEMES;
 use crate::network::tls::{TlsCertificates, TlsMode};
-use crate::options::{OptionReader, invalid, url_list};
+use crate::options::{self, OptionReader, invalid, url_list};
 use eddyline_env::clock;
 use eddyline_formats::SchemaSource;
 use eddyline_formats::avro::AvroSchema;
@@ -13,7 +16,7 @@ use eddyline_protocol::connector::options::redacted;
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use reqwest::Method;
+use reqwest::{Method, RequestBuilder};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -30,7 +33,68 @@ pub(crate) struct SchemaRegistry {
     /// Tried in order.
     urls: Vec<String>,
     certificates: TlsCertificates,
-    user: Option<(String, Option<String>)>,
+    login: RegistryLogin,
+    /// Those that select a cluster and an identity pool of Confluent Cloud.
+    headers: Vec<(&'static str, String)>,
+    /// Goes before a subject, as in `:.staging:`; empty for the default context.
+    context: String,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+enum RegistryLogin {
+    None,
+    Password(String, Option<String>),
+    Token(String),
+    OAuth(Box<ClientCredentials>),
+}
+
+static TOKENS: CredentialCache<String> = CredentialCache::new();
+
+fn bearer_option(suffix: &str) -> String {
+    format!("schema.registry.bearer.auth.{suffix}")
+}
+
+impl RegistryLogin {
+    fn parse(options: &mut OptionReader<'_>, certificates: &TlsCertificates) -> Result<Self> {
+        let endpoint = bearer_option("issuer.endpoint.url");
+        let (user, token) =
+            (options.text("schema.registry.username"), options.text(&bearer_option("token")));
+        Ok(match (user, token, options.text(&endpoint)) {
+            (None, None, None) => RegistryLogin::None,
+            (Some(user), None, None) => {
+                let password = options.text("schema.registry.password").map(str::to_owned);
+                RegistryLogin::Password(user.to_owned(), password)
+            }
+            (None, Some(token), None) => RegistryLogin::Token(token.trim().to_owned()),
+            (None, None, Some(url)) => RegistryLogin::OAuth(Box::new(ClientCredentials {
+                url: options::url(&endpoint, url, HTTP_SCHEMES)?,
+                certificates: certificates.clone(),
+                id: options
+                    .required(&bearer_option("client.id"), "the OAuth client's ID")?
+                    .to_owned(),
+                secret: options
+                    .required(&bearer_option("client.secret"), "the OAuth client's secret")?
+                    .to_owned(),
+                scope: options.text(&bearer_option("scope")).map(str::to_owned),
+            })),
+            _ => {
+                return Err(options::refused(
+                    "give the schema registry one of a username, a token and a token endpoint",
+                ));
+            }
+        })
+    }
+
+    async fn authorize(&self, request: RequestBuilder) -> Result<RequestBuilder> {
+        Ok(match self {
+            RegistryLogin::None => request,
+            RegistryLogin::Password(user, password) => request.basic_auth(user, password.as_ref()),
+            RegistryLogin::Token(token) => request.bearer_auth(token),
+            RegistryLogin::OAuth(client) => request.bearer_auth(
+                TOKENS.get(format!("{client:?}"), Box::pin(client.request())).await?.0,
+            ),
+        })
+    }
 }
 
 fn missing(what: impl std::fmt::Display) -> Error {
@@ -40,8 +104,8 @@ fn missing(what: impl std::fmt::Display) -> Error {
 impl SchemaRegistry {
     /// Parses the `schema.registry` options.
     pub(crate) fn parse(options: &mut OptionReader<'_>) -> Result<Option<Self>> {
-        let (user, password) =
-            (options.text("schema.registry.username"), options.text("schema.registry.password"));
+        options.text("schema.registry.username");
+        options.text("schema.registry.password");
         let Some(url) = options.text("schema.registry") else { return Ok(None) };
         let urls = Vec::from_iter(
             url_list(url)
@@ -55,12 +119,29 @@ impl SchemaRegistry {
         {
             return Err(invalid("schema.registry", url, "a URL such as 'http://registry:8081'"));
         }
-        let user = user.map(|u| (u.to_owned(), password.map(str::to_owned)));
+        let certificates = TlsCertificates::parse_for(options, url.contains("https://"))?;
+        let headers = [
+            ("target-sr-cluster", "logical.cluster"),
+            ("confluent-identity-pool-id", "identity.pool.id"),
+        ]
+        .into_iter()
+        .filter_map(|(header, name)| Some((header, options.text(&bearer_option(name))?.to_owned())))
+        .collect();
+        let context =
+            options.text("schema.registry.context").map(|name| name.trim_matches([':', '.']));
+        let context = context.filter(|name| !name.is_empty()).map(|name| format!(":.{name}:"));
+        let login = RegistryLogin::parse(options, &certificates)?;
         Ok(Some(SchemaRegistry {
             urls,
-            certificates: TlsCertificates::parse_for(options, url.contains("https://"))?,
-            user,
+            certificates,
+            login,
+            headers,
+            context: context.unwrap_or_default(),
         }))
+    }
+
+    fn subject(&self, name: &str) -> String {
+        if name.starts_with(":.") { name.to_owned() } else { format!("{}{name}", self.context) }
     }
 
     fn unavailable(&self, why: impl std::fmt::Display) -> Error {
@@ -112,18 +193,21 @@ impl SchemaRegistry {
         futures::future::try_join_all(probes).await.map(drop)
     }
 
-    async fn request_at(
+    async fn build_request(
         &self,
         url: &str,
         path: &[&str],
         body: Option<&Value>,
-    ) -> Result<Option<Value>> {
+    ) -> Result<RequestBuilder> {
         let mut url = reqwest::Url::parse(url).map_err(|e| self.unavailable(e))?;
         // A subject may hold slashes.
         url.path_segments_mut()
             .map_err(|()| self.unavailable("its URL has no path"))?
             .pop_if_empty()
             .extend(path);
+        if path.starts_with(&["schemas", "ids"]) && !self.context.is_empty() {
+            url.query_pairs_mut().append_pair("subject", &self.context);
+        }
         let has_own_tls = self.certificates != TlsCertificates::default();
         let tls = has_own_tls.then(|| self.certificates.config(TlsMode::VerifyFull)).transpose()?;
         let client = HttpClient::new(HttpSettings {
@@ -131,16 +215,27 @@ impl SchemaRegistry {
             follows_redirects: true,
             ..HttpSettings::default()
         })?;
-        let mut request = match &body {
+        let request = match &body {
             Some(body) => client
                 .request(Method::POST, url, TIMEOUT)
                 .header("content-type", "application/vnd.schemaregistry.v1+json")
                 .body(body.to_string()),
             None => client.request(Method::GET, url, TIMEOUT),
         };
-        if let Some((user, password)) = &self.user {
-            request = request.basic_auth(user, password.as_ref());
-        }
+        let request = self
+            .headers
+            .iter()
+            .fold(request, |request, (name, value)| request.header(*name, value));
+        self.login.authorize(request).await
+    }
+
+    async fn request_at(
+        &self,
+        url: &str,
+        path: &[&str],
+        body: Option<&Value>,
+    ) -> Result<Option<Value>> {
+        let request = self.build_request(url, path, body).await?;
         let answer = match HttpClient::send(request, Some(MAX_WHOLE_BYTES as usize)).await {
             Ok(answer) => answer,
             Err(HttpFailure::TooLarge(_)) => {
@@ -165,6 +260,16 @@ impl SchemaRegistry {
                 SqlState::INVALID_PARAMETER_VALUE,
                 format!("the schema registry refuses the schema: {why}"),
             )),
+            code @ (401 | 403) => {
+                if let RegistryLogin::OAuth(client) = &self.login {
+                    TOKENS.invalidate(&format!("{client:?}"));
+                }
+                let error = self.unavailable(format_args!("{code} {why}"));
+                // A user may be denied a schema that does not exist, and allowed its own.
+                let state =
+                    if code == 401 { SqlState::INSUFFICIENT_PRIVILEGE } else { error.sqlstate() };
+                Err(Error::new(error.kind(), state, error.message()))
+            }
             code => Err(self.unavailable(format_args!("{code} {why}"))),
         }
     }
@@ -178,13 +283,26 @@ impl SchemaRegistry {
         }
     }
 
+    /// The same by GUID, which holds in all contexts.
+    pub(crate) async fn schema_by_guid(
+        &self,
+        guid: &str,
+        kind: Option<&str>,
+    ) -> Result<Result<SchemaSource>> {
+        match self.request(&["schemas", "guids", guid], None).await? {
+            Some(found) => self.resolve(&found, kind).await,
+            None => Ok(Err(missing(format_args!("schema {guid}")))),
+        }
+    }
+
     /// The newest schema of a subject, with its ID.
     pub(crate) async fn latest(
         &self,
         subject: &str,
         kind: Option<&str>,
     ) -> Result<Option<(u32, SchemaSource)>> {
-        let Some(found) = self.request(&["subjects", subject, "versions", "latest"], None).await?
+        let Some(found) =
+            self.request(&["subjects", &self.subject(subject), "versions", "latest"], None).await?
         else {
             return Ok(None);
         };
@@ -201,7 +319,7 @@ impl SchemaRegistry {
         };
         self.id_of(
             &self
-                .request(&["subjects", subject, "versions"], Some(body))
+                .request(&["subjects", &self.subject(subject), "versions"], Some(body))
                 .await?
                 .unwrap_or_default(),
         )
@@ -251,8 +369,9 @@ impl SchemaRegistry {
                 .as_i64()
                 .filter(|version| *version > 0)
                 .map_or("latest".to_owned(), |version| version.to_string());
-            let Some(found) =
-                self.request(&["subjects", subject, "versions", &version], None).await?
+            let Some(found) = self
+                .request(&["subjects", &self.subject(subject), "versions", &version], None)
+                .await?
             else {
                 return Ok(Err(missing(format_args!(
                     "version {version} of subject \"{subject}\", which a schema refers to"

@@ -67,6 +67,7 @@ pub struct ReaderStart {
     /// It does not share its fetches with other readers.
     pub is_private: bool,
     pub resources: ConnectorResources,
+    pub guarantee: crate::GuaranteeMonitor,
 }
 
 impl ReaderStart {

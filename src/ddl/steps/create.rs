@@ -16,6 +16,7 @@ use eddyline_protocol::{ConnectorSpec, FragmentGraph, Relation, RelationKind};
 use eddyline_raft_meta::MetaRequest;
 use eddyline_raft_meta::command::NewRelation;
 use eddyline_serving::CancelToken;
+use eddyline_session::AuthorizedConnector;
 use eddyline_session::meta_client::MetaClient;
 use eddyline_session::outcome::{Notice, StatementOutcome};
 use eddyline_session::run::copy::quoted;
@@ -316,27 +317,15 @@ pub(super) async fn check_connector(
         } else {
             eddyline_connect::validate(&revealed)
         }?;
+        check_new_options(session, spec)?;
         if before
             .is_some_and(|before| !eddyline_connect::needs_connection_check(before, &spec.options))
         {
             return Ok(Vec::new());
         }
-        let mut allowed =
+        let allowed =
             session.frontend.authorizer(&session.view.stored()).altered(relation, spec, before)?;
-        if is_sink && spec.has_snapshots() && before.is_some() {
-            // An ALTER must not put an empty table in the place of a missing one.
-            allowed.spec.options.remove("create_table_if_not_exists");
-            eddyline_connect::check_sink_connection(&allowed.spec, &allowed.access)
-                .await
-                .map(|_| Vec::new())
-        } else if is_sink {
-            eddyline_connect::check_sink_connection(&allowed.spec, &allowed.access).await
-        } else {
-            eddyline_connect::check_connection(&allowed.spec, &allowed.access).await?;
-            Ok(Vec::from_iter(
-                eddyline_connect::source_warning(&allowed.spec, &allowed.access).await,
-            ))
-        }
+        check_peer(allowed, is_sink, before.is_some()).await
     };
     let redactor = Redactor::new(spec, &revealed);
     let warnings = redactor
@@ -351,6 +340,51 @@ pub(super) async fn check_connector(
         .chain(warnings)
         .map(|warning| Notice::warning("01000", warning))
         .collect())
+}
+
+/// A node of the last release would fail to open a connector that has one of these.
+fn check_new_options(session: &Session, spec: &ConnectorSpec) -> Result<()> {
+    let is_new = |name: &&String| {
+        eddyline_protocol::connector::options::is_new(name)
+            || spec.writes_documents() && *name == "exactly_once"
+            || spec.has_snapshots() && name.starts_with("ssl.")
+    };
+    let new = spec.options.keys().chain(spec.encode_options.keys()).find(is_new);
+    match new.filter(|_| session.catalog().is_upgrading()) {
+        Some(name) => Err(eddyline_types::Error::user(
+            SqlState::NOT_IN_PREREQUISITE_STATE,
+            format!("option \"{name}\" cannot be used until all nodes are upgraded"),
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Connects, and checks privileges and the settings that the guarantee rests on. Gives the warnings.
+async fn check_peer(
+    AuthorizedConnector { mut spec, access, .. }: AuthorizedConnector,
+    is_sink: bool,
+    is_altered: bool,
+) -> Result<Vec<String>> {
+    if eddyline_connect::skips_validation(&spec) {
+        if !is_altered || spec.is_cdc() {
+            eddyline_connect::check_may_skip_validation(&spec)?;
+        }
+        return Ok(Vec::new());
+    }
+    let mut warnings = if is_sink && spec.has_snapshots() && is_altered {
+        // An ALTER must not put an empty table in the place of a missing one.
+        spec.options.remove("create_table_if_not_exists");
+        // Like a successor, it keeps the columns that the table has renamed.
+        spec.options.entry(eddyline_connect::FIRST_SINK.to_owned()).or_default();
+        eddyline_connect::check_sink_connection(&spec, &access).await.map(|_| Vec::new())?
+    } else if is_sink {
+        eddyline_connect::check_sink_connection(&spec, &access).await?
+    } else {
+        eddyline_connect::check_connection(&spec, &access).await?;
+        Vec::from_iter(eddyline_connect::source_warning(&spec, &access).await?)
+    };
+    warnings.extend(eddyline_connect::guarantee_warnings(&spec, is_sink).await);
+    Ok(warnings)
 }
 
 /// Runs a CREATE with `(*)`, and shows the columns that it found.

@@ -5,7 +5,7 @@ use crate::invalid;
 use crate::io::MAX_METADATA_BYTES;
 use eddyline_env::clock::{self, Instant};
 use eddyline_objects::{HttpClient, HttpFailure};
-use eddyline_types::{Error, Result, SqlState};
+use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use parking_lot::Mutex;
 use reqwest::{Method, RequestBuilder};
 use serde_json::Value;
@@ -26,6 +26,26 @@ pub(super) struct CatalogClient {
 impl CatalogClient {
     pub fn new(settings: RestSettings) -> Self {
         CatalogClient { settings, token: Mutex::default() }
+    }
+
+    fn http(&self) -> Result<&HttpClient> {
+        self.settings.client.as_ref().map_or_else(|| HttpClient::shared(), Ok)
+    }
+
+    /// The client for the address that the catalog's configuration names, if that answers. A server
+    /// behind a proxy may name one that only it can reach. Credentials never leave TLS.
+    pub async fn moved_to(&self, uri: &str, path: &str) -> Option<Self> {
+        let (uri, own) = (uri.trim_end_matches('/'), &self.settings);
+        let is_safe = uri.starts_with("https://")
+            || uri.starts_with("http://") && !own.uri.starts_with("https://");
+        if !is_safe || uri == own.uri {
+            return None;
+        }
+        let token_uri = own.token_uri.clone().or(Some(format!("{}/v1/oauth/tokens", own.uri)));
+        let settings = RestSettings { uri: uri.to_owned(), token_uri, ..own.clone() };
+        let moved = CatalogClient { settings, token: Mutex::new(self.token.lock().clone()) };
+        let answer = moved.call(path, None).await;
+        (!answer.is_err_and(|error| error.kind() == ErrorKind::Unavailable)).then_some(moved)
     }
 
     /// GET, or POST with a body. After an error of kind `Unavailable` the outcome is unknown.
@@ -49,7 +69,7 @@ impl CatalogClient {
         let url = format!("{}/v1/{path}", self.settings.uri);
         let body = body.map(Value::to_string);
         let method = if body.is_some() { Method::POST } else { Method::GET };
-        let mut request = HttpClient::shared()?.request(method, url, self.settings.timeout);
+        let mut request = self.http()?.request(method, url, self.settings.timeout);
         if let Some(body) = &body {
             request = request.header("content-type", "application/json").body(body.clone());
         }
@@ -105,7 +125,7 @@ impl CatalogClient {
             .unwrap_or_else(|| format!("{}/v1/oauth/tokens", self.settings.uri));
         let is_catalog = url.starts_with(&format!("{}/", self.settings.uri));
         let headers = self.settings.headers.iter().filter(|_| is_catalog);
-        let request = HttpClient::shared()?.request(Method::POST, url, self.settings.timeout);
+        let request = self.http()?.request(Method::POST, url, self.settings.timeout);
         let (client, request) = headers
             .fold(request, |request, (name, value)| request.header(name, value))
             .header("content-type", "application/x-www-form-urlencoded")

@@ -44,6 +44,8 @@ pub struct RestSettings {
     /// Asks the catalog for credentials to the table's files.
     pub vended_credentials: bool,
     pub timeout: std::time::Duration,
+    /// For certificates of its own.
+    pub client: Option<eddyline_objects::HttpClient>,
 }
 
 pub(crate) fn conflict(message: impl Into<String>) -> Error {

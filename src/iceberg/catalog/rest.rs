@@ -36,7 +36,7 @@ impl RestCatalog {
             .as_deref()
             .map(|name| format!("?warehouse={}", percent_encoded(name)))
             .unwrap_or_default();
-        let client = CatalogClient::new(settings);
+        let mut client = CatalogClient::new(settings);
         let config =
             client.call(&format!("config{query}"), None).await.map_err(|error| {
                 match error.sqlstate() {
@@ -45,6 +45,9 @@ impl RestCatalog {
                     _ => error,
                 }
             })?;
+        if let Some(uri) = config["overrides"]["uri"].as_str() {
+            client = client.moved_to(uri, &format!("config{query}")).await.unwrap_or(client);
+        }
         let setting =
             |name: &str| config["overrides"][name].as_str().or(config["defaults"][name].as_str());
         let namespaces_path =

@@ -11,7 +11,9 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 /// A value in a form that widening its column does not change.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(
+    Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
 pub(crate) enum SingleValue {
     /// Also booleans, times, and unscaled decimals.
     Integer(i128),

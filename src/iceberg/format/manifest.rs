@@ -20,7 +20,7 @@ pub(crate) enum EntryStatus {
     Deleted,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) enum ContentKind {
     #[default]
     Data,

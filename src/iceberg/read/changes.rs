@@ -1,7 +1,8 @@
 //! The difference between the rows of two snapshots.
 
 use super::deletes::DeleteLoader;
-use super::files::{FileScanTask, SnapshotFiles};
+use super::files::{self, FileScanTask, SnapshotFiles};
+use super::ledger::{ChangedSlots, FileLedger};
 use crate::key_index::{INDEX_BATCH, KeyedAddress, RowAddress, RowKeyIndex, digests};
 use crate::{FileSelection, IcebergTable, NestedField, ScannedRows, TableScanner, TableSnapshot};
 use eddyline_env::spawn;
@@ -21,11 +22,10 @@ pub struct SnapshotChanges {
     pub added: Vec<FileSelection>,
 }
 
-/// Keeps the manifests and deletes that consecutive snapshots share.
+/// Keeps the files that were read, and the manifests and deletes that consecutive snapshots share.
 pub struct ChangePlanner {
     files: SnapshotFiles,
-    /// The last snapshot that was current when it had been read, and its tasks.
-    remembered: Option<(i64, Vec<FileScanTask>)>,
+    ledger: FileLedger,
     deletes: DeleteLoader,
     spill_folder: PathBuf,
     memory_bytes: usize,
@@ -63,68 +63,95 @@ fn differing(tasks: &[FileScanTask], others: &[FileScanTask]) -> Vec<FileScanTas
         .collect()
 }
 
+/// The rows of a file that was overwritten cannot be retracted.
+fn check_immutable(before: &[FileScanTask], after: &[FileScanTask]) -> Result<()> {
+    let known: HashMap<_, _> =
+        before.iter().map(|task| (&task.file.path, task.file.rows)).collect();
+    let is_other = |task: &&FileScanTask| {
+        known.get(&task.file.path).is_some_and(|rows| *rows != task.file.rows)
+    };
+    after.iter().find(is_other).map_or(Ok(()), |task| {
+        Err(crate::malformed(format_args!("file \"{}\" was overwritten", task.file.path)))
+    })
+}
+
 impl ChangePlanner {
     pub fn new(spill_folder: PathBuf, memory_bytes: usize) -> Self {
         ChangePlanner {
             files: SnapshotFiles::default(),
-            remembered: None,
+            ledger: FileLedger::default(),
             deletes: DeleteLoader::new(memory_bytes),
             spill_folder,
             memory_bytes,
         }
     }
 
-    /// Keeps the files of the current snapshot for [`Self::child_of`].
-    pub async fn remember_current(&mut self, table: &IcebergTable) -> Result<()> {
-        let Some(current) = table.metadata.current() else { return Ok(()) };
-        if self.remembered.as_ref().is_none_or(|(id, _)| *id != current.snapshot_id) {
-            self.files.load(table, Some(current)).await?;
-            self.remembered = Some((current.snapshot_id, self.files.tasks(&table.metadata)));
-        }
-        Ok(())
+    /// Continues with the slots that were stored.
+    pub fn restore<'a>(&mut self, slots: impl Iterator<Item = (usize, &'a str)>) -> Result<()> {
+        FileLedger::parse(slots).map(|ledger| self.ledger = ledger)
     }
 
-    /// The table's oldest snapshot, if it has changed exactly the files of an expired one.
-    /// PyIceberg removes the link between the two.
-    pub async fn child_of<'a>(
+    pub fn last_generation(&self) -> u64 {
+        self.ledger.last_generation()
+    }
+
+    /// Makes the files of a snapshot the newest generation.
+    pub async fn record(
         &mut self,
-        table: &'a IcebergTable,
-        expired: i64,
-    ) -> Result<Option<&'a TableSnapshot>> {
-        let Some((_, known)) = self.remembered.as_ref().filter(|(id, _)| *id == expired) else {
-            return Ok(None);
-        };
-        let oldest = table.metadata.ancestors(table.metadata.current()).last();
-        self.files.load(table, oldest).await?;
-        let before = self.files.tasks_of_parent(&table.metadata);
-        Ok(oldest.filter(|_| before.len() == known.len() && differing(&before, known).is_empty()))
+        table: &IcebergTable,
+        snapshot: Option<&TableSnapshot>,
+        generation: u64,
+    ) -> Result<ChangedSlots> {
+        self.files.load(table, snapshot).await?;
+        self.ledger.record(self.files.live().collect(), generation)
     }
 
-    /// Without `from`, all rows are added. If it has expired, it must be the parent of `to`. `key`
-    /// has the positions of the fields by which the reader deletes, if any.
+    /// The same for an expired parent, if its child says which files that had.
+    pub async fn record_parent(
+        &mut self,
+        table: &IcebergTable,
+        child: &TableSnapshot,
+        generation: u64,
+    ) -> Result<Option<ChangedSlots>> {
+        self.files.load(table, Some(child)).await?;
+        let files = self.files.of_parent();
+        let is_known = matches!(child.operation(), "append" | "replace")
+            || files.iter().any(|file| !file.is_live());
+        is_known.then(|| self.ledger.record(files, generation)).transpose()
+    }
+
+    /// Whether the snapshot that was recorded last only rewrites the files of snapshot `parent`.
+    /// Those may be gone by now.
+    pub fn is_compaction(
+        &self,
+        table: &IcebergTable,
+        snapshot: &TableSnapshot,
+        parent: i64,
+        generation: u64,
+    ) -> bool {
+        // PyIceberg removes the link to an expired parent.
+        let has_its_files = || {
+            let [known, stated] = [self.ledger.files(generation - 1), self.files.of_parent()]
+                .map(|files| files::plan(files, &table.metadata));
+            known.len() == stated.len() && differing(&stated, &known).is_empty()
+        };
+        snapshot.operation() == "replace"
+            && snapshot.parent_snapshot_id.map_or_else(has_its_files, |id| id == parent)
+    }
+
+    /// The changes from the generation before. `key` has the positions of the fields by which the
+    /// reader deletes, if any.
     pub fn plan<'a>(
         &'a mut self,
         table: &'a IcebergTable,
-        from: Option<i64>,
-        to: &'a TableSnapshot,
+        generation: u64,
         fields: &'a [NestedField],
         key: &'a [usize],
     ) -> BoxFuture<'a, Result<SnapshotChanges>> {
         Box::pin(async move {
-            let kept = from.and_then(|id| table.metadata.snapshot(id));
-            if to.operation() == "replace"
-                && from.is_some()
-                && (kept.is_none() || from == to.parent_snapshot_id)
-            {
-                return Ok(SnapshotChanges::default());
-            }
-            self.files.load(table, kept).await?;
-            let mut before = self.files.tasks(&table.metadata);
-            self.files.load(table, Some(to)).await?;
-            if from.is_some() && kept.is_none() {
-                before = self.files.tasks_of_parent(&table.metadata);
-            }
-            let after = self.files.tasks(&table.metadata);
+            let [before, after] = [generation - 1, generation]
+                .map(|generation| files::plan(self.ledger.files(generation), &table.metadata));
+            check_immutable(&before, &after)?;
             let mut removed = self.deletes.live_rows(table, &differing(&before, &after)).await?;
             let mut added = self.deletes.live_rows(table, &differing(&after, &before)).await?;
             self.deletes.retain(&after);

@@ -2,6 +2,7 @@
 //! data file.
 
 use super::files::FileScanTask;
+use super::pruning::FilePredicate;
 use crate::format::manifest::{ContentFile, ContentId, ContentKind};
 use crate::format::puffin::read_vector;
 use crate::format::schema::{path_to, position_delete_fields};
@@ -168,8 +169,10 @@ impl DeleteLoader {
             let affected = Vec::from_iter(
                 live.iter().filter(|selection| !applicable[selection.index].is_empty()).cloned(),
             );
-            let mut batches =
-                TableScanner::new(table, &fields, self.memory_bytes).read(affected, false);
+            let deleted = files.iter().map(|file| FilePredicate::of_deletes(file, &table.metadata));
+            let mut batches = TableScanner::new(table, &fields, self.memory_bytes)
+                .with_predicate(FilePredicate::Any(deleted.collect()))
+                .read(affected, false);
             while let Some(batch) = batches.try_next().await? {
                 for (key, position) in
                     digests(batch.rows.columns())?.into_iter().zip(batch.positions)

@@ -3,9 +3,10 @@
 use super::pruning::FilePredicate;
 use crate::format::manifest::{ContentFile, ContentKind, ManifestFile, read_list};
 use crate::format::partition::PartitionTransform;
-use crate::{IcebergTable, TableMetadata, TableSnapshot, concurrently, malformed};
+use crate::{IcebergTable, NestedField, TableMetadata, TableSnapshot, concurrently, malformed};
 use eddyline_types::{Error, Result};
 use futures::FutureExt;
+use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -123,20 +124,18 @@ impl SnapshotFiles {
         plan(self.live().collect(), table)
     }
 
-    /// The tasks of the snapshot before, from what this one records as added and deleted.
-    pub fn tasks_of_parent(&self, table: &TableMetadata) -> Vec<FileScanTask> {
+    /// The files of the snapshot before, from what this one records as added and deleted. A writer
+    /// need not record the latter.
+    pub fn of_parent(&self) -> Vec<&Arc<ContentFile>> {
         let entries = self.manifests.iter().flat_map(|manifest| manifest.entries.iter());
-        plan(
-            entries
-                .filter(|file| file.is_live() != (Some(file.snapshot_id) == self.snapshot_id))
-                .collect(),
-            table,
-        )
+        entries
+            .filter(|file| file.is_live() != (Some(file.snapshot_id) == self.snapshot_id))
+            .collect()
     }
 }
 
 /// The specification's scan planning. The oldest file is first.
-fn plan(mut files: Vec<&Arc<ContentFile>>, table: &TableMetadata) -> Vec<FileScanTask> {
+pub(super) fn plan(mut files: Vec<&Arc<ContentFile>>, table: &TableMetadata) -> Vec<FileScanTask> {
     files.sort_by_key(|file| (file.sequence_number, file.id()));
     let (data, deletes): (Vec<_>, Vec<_>) =
         files.into_iter().partition(|file| file.kind == ContentKind::Data);
@@ -159,7 +158,15 @@ fn plan(mut files: Vec<&Arc<ContentFile>>, table: &TableMetadata) -> Vec<FileSca
             _ => by_partition.entry((file.spec_id, &file.partition)).or_default().push(file),
         }
     }
+    let equality = by_partition.values().flatten().chain(&global);
+    let equality = equality.filter(|file| file.kind == ContentKind::EqualityDeletes);
+    let deleted: HashMap<_, _> =
+        equality.map(|file| (&file.path, FilePredicate::of_deletes(file, table))).collect();
     let tasks = data.into_iter().map(|file| {
+        let known = RefCell::new(HashMap::new());
+        let bounds = |field: &NestedField| {
+            known.borrow_mut().entry(field.id).or_insert_with(|| file.metrics.bounds(field)).clone()
+        };
         let candidates = [
             by_path.get(&file.path),
             by_partition.get(&(file.spec_id, &file.partition)),
@@ -170,7 +177,10 @@ fn plan(mut files: Vec<&Arc<ContentFile>>, table: &TableMetadata) -> Vec<FileSca
         .flatten();
         let has_vector = candidates.clone().any(|deletes| deletes.vector.is_some());
         let applicable = candidates.filter(|deletes| match deletes.kind {
-            ContentKind::EqualityDeletes => deletes.sequence_number > file.sequence_number,
+            ContentKind::EqualityDeletes => {
+                deletes.sequence_number > file.sequence_number
+                    && deleted.get(&deletes.path).is_none_or(|keys| keys.may_match(&bounds))
+            }
             _ => {
                 deletes.sequence_number >= file.sequence_number
                     && deletes.vector.is_some() == has_vector

@@ -5,7 +5,7 @@ use crate::format::literal::SingleValue;
 use crate::format::manifest::ContentFile;
 use crate::format::metrics::StoredBounds;
 use crate::format::partition::{PartitionSpec, PartitionTransform};
-use crate::{IcebergType, NestedField};
+use crate::{IcebergType, NestedField, TableMetadata};
 use arrow::array::ArrayRef;
 use arrow::datatypes::DataType;
 use eddyline_protocol::connector::scan::PruningFilter;
@@ -108,6 +108,29 @@ impl FilePredicate {
                 Self::Column(field, Some([low, high]))
             }
         }
+    }
+
+    /// The rows that a file of equality deletes may delete, by its bounds.
+    pub fn of_deletes(file: &ContentFile, table: &TableMetadata) -> Self {
+        // NaN is in no bound, and writers disagree on the order of UUIDs.
+        let is_ordered = |field: &&NestedField| {
+            !matches!(field.of, IcebergType::Float | IcebergType::Double | IcebergType::Uuid)
+                && field.of.children().is_empty()
+        };
+        let columns = file.equality_ids.iter().filter_map(|id| {
+            table.columns(None).iter().find(|field| field.id == *id).filter(is_ordered)
+        });
+        let column = |field: &NestedField| {
+            let StoredBounds { lower, upper, has_no_nulls, .. } = file.metrics.bounds(field);
+            let is_bounded = lower.is_some() || upper.is_some();
+            let values = Self::Column(field.clone(), Some([lower, upper]));
+            match (is_bounded, has_no_nulls) {
+                (false, _) => Self::default(),
+                (true, true) => values,
+                (true, false) => Self::Any(vec![values, Self::Column(field.clone(), None)]),
+            }
+        };
+        Self::All(columns.map(column).collect())
     }
 
     fn holds(&self, test: &dyn Fn(&NestedField, &WantedValues) -> bool) -> bool {

@@ -103,6 +103,11 @@ impl TableScanner {
         self
     }
 
+    pub(super) fn with_predicate(mut self, predicate: FilePredicate) -> Self {
+        self.reader.predicate = predicate;
+        self
+    }
+
     /// The live rows of a snapshot.
     pub fn plan<'a>(
         &'a self,

@@ -2,6 +2,7 @@
 //! property, which outlives snapshot expiry.
 
 use super::data_files::DataFileWriter;
+use super::definition::{FieldBinding, binding_property};
 use super::locator::RowLocator;
 use super::maintenance::TableMaintenance;
 use super::snapshot::SnapshotUpdate;
@@ -107,6 +108,7 @@ impl TableCommitter {
         Box::pin(async move {
             self.table.check_writable()?;
             self.progress = self.stored_progress()?;
+            self.declared.bind(&self.table.metadata, &self.name)?;
             self.table.repair_hint().await.map(|()| self.progress)
         })
     }
@@ -138,6 +140,14 @@ impl TableCommitter {
         self.files.load(&self.table, self.table.metadata.current()).await.map(|()| has_landed)
     }
 
+    /// Stores the field IDs with the first commit.
+    fn binding_update(&self) -> Option<serde_json::Value> {
+        let name = binding_property(&self.name);
+        let FieldBinding::Ids(ids) = &self.declared.binding else { return None };
+        (!self.table.metadata.properties.contains_key(&name))
+            .then(|| json!({"action": "set-properties", "updates": {name: json!(ids).to_string()}}))
+    }
+
     fn is_overwriting(&self) -> bool {
         let TableDeclaration { overwrites, repeated_columns, first_sink, .. } = &self.declared;
         let is_done = *repeated_columns > 0
@@ -157,12 +167,10 @@ impl TableCommitter {
             self.table.commit(&updates).await?;
         }
         let metadata = &*self.table.metadata;
-        let targets: Vec<_> = self
-            .declared
-            .columns
-            .iter()
-            .map(|column| metadata.column(&column.name, None).cloned())
-            .collect::<Result<_>>()?;
+        let targets = self.declared.targets(metadata)?;
+        let names = self.declared.columns.iter().map(|column| column.name.clone());
+        self.declared.binding =
+            FieldBinding::Ids(names.zip(targets.iter().map(|of| of.id)).collect());
         let mut key = Vec::from_iter(self.declared.key.iter().map(|at| targets[*at].relaxed()));
         if key.is_empty() && self.progress.is_none() && !is_overwriting {
             key.extend(
@@ -325,6 +333,7 @@ impl TableCommitter {
                 };
                 let mut updates = attempt.stage(&self.table, &self.files).await?;
                 updates.push(json!({"action": "set-properties", "updates": {&self.name: json!(progress).to_string()}}));
+                updates.extend(self.binding_update());
                 let overwriter = self.declared.first_sink.as_ref().filter(|_| is_overwriting);
                 updates.extend(overwriter.map(
                     |sink| json!({"action": "set-properties", "updates": {OVERWRITTEN_BY: sink}}),

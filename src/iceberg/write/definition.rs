@@ -39,6 +39,22 @@ pub struct TableDeclaration {
     /// What the sink has in common with the predecessors whose rows it repeats. Only one of them
     /// overwrites.
     pub first_sink: Option<String>,
+    pub binding: FieldBinding,
+}
+
+/// Which field of the table each column of a sink is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FieldBinding {
+    /// The one that has its name.
+    Name,
+    /// Also one that had its name: the sink has written without storing the IDs.
+    AnyName,
+    Ids(BTreeMap<String, i32>),
+}
+
+/// The table property with a sink's [`FieldBinding::Ids`].
+pub(super) fn binding_property(sink: &str) -> String {
+    format!("{sink}.fields")
 }
 
 /// Its fields have no IDs yet.
@@ -98,6 +114,51 @@ impl TableDeclaration {
                 NestedField::optional(0, &column.name, iceberg_type(&column.ty.data_type))
             })
             .collect()
+    }
+
+    /// Takes up what a sink has stored in the table.
+    pub(super) fn bind(&mut self, table: &TableMetadata, sink: &str) -> Result<()> {
+        let name = binding_property(sink);
+        if let Some(text) = table.properties.get(&name) {
+            let ids = serde_json::from_str(text);
+            let ids =
+                ids.map_err(|error| crate::malformed(format_args!("property {name}: {error}")))?;
+            self.binding = FieldBinding::Ids(ids);
+        } else if table.properties.contains_key(sink) {
+            self.binding = FieldBinding::AnyName;
+        }
+        Ok(())
+    }
+
+    /// The same for the newest sink whose name has this prefix.
+    pub fn bind_any(&mut self, table: &TableMetadata, prefix: &str) -> Result<()> {
+        let is_sink = |name: &&String| name.starts_with(prefix) && !name.contains('.');
+        table.properties.keys().rfind(is_sink).map_or(Ok(()), |sink| self.bind(table, sink))
+    }
+
+    fn target<'a>(&self, table: &'a TableMetadata, name: &str) -> Option<&'a NestedField> {
+        let fields = table.columns(None);
+        match &self.binding {
+            FieldBinding::Ids(ids) if ids.contains_key(name) => {
+                fields.iter().find(|field| field.id == ids[name])
+            }
+            FieldBinding::AnyName => table.column(name, None).ok(),
+            FieldBinding::Name | FieldBinding::Ids(_) => {
+                Some(&fields[position_by_name(fields, name)?])
+            }
+        }
+    }
+
+    /// The field of each column.
+    pub fn targets(&self, table: &TableMetadata) -> Result<Vec<NestedField>> {
+        let target = |column: &ColumnDef| {
+            self.target(table, &column.name).cloned().ok_or_else(|| {
+                let message = format!("the Iceberg table has no column \"{}\"", column.name);
+                Error::user(SqlState::UNDEFINED_COLUMN, message)
+                    .with_detail("It was dropped. A later column of its name is another one.")
+            })
+        };
+        self.columns.iter().map(target).collect()
     }
 
     /// Checks what needs no table.
@@ -243,8 +304,7 @@ impl TableDeclaration {
     pub(super) fn schema_updates(&self, table: &TableMetadata) -> Result<Vec<Value>> {
         let mut own = self.fields();
         for (at, column) in self.columns.iter().enumerate() {
-            table
-                .column(&column.name, None)
+            self.target(table, &column.name)
                 .iter()
                 .for_each(|known| own[at].name.clone_from(&known.name));
             if own[..at].iter().any(|other| other.name == own[at].name) {

@@ -11,4 +11,4 @@ mod delete_files;
 mod locator;
 pub(crate) mod maintenance;
 mod snapshot;
-mod values;
+pub(crate) mod values;

@@ -160,3 +160,20 @@ pub(super) fn convert_rows<T>(
         if failed.is_empty() { vec![(picks[0] as usize, error)] } else { failed }
     })
 }
+
+/// A sink's rows as a scan of these fields would give them. A required field may be NULL.
+pub fn stored_rows(
+    rows: &RecordBatch,
+    fields: &[NestedField],
+    key: &[usize],
+) -> Result<RecordBatch> {
+    let stored = rows.columns().iter().zip(fields).enumerate().map(|(at, (values, field))| {
+        let field = field.relaxed();
+        let values = match key.contains(&at) {
+            true => key_column(values, &field),
+            false => column(Some(values), &field, values.len()),
+        };
+        Ok((field.name, values?, true))
+    });
+    Ok(RecordBatch::try_from_iter_with_nullable(stored.collect::<Result<Vec<_>>>()?)?)
+}

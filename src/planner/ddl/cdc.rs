@@ -253,6 +253,13 @@ pub(super) fn check_columns(table: &Relation) -> Result<()> {
     }
 }
 
+fn reads_topic_by_key(table: &Relation) -> bool {
+    table.kind() == RelationKind::Table
+        && table.spec().is_some_and(|spec| {
+            spec.connector == "kafka" && spec.format != "plain" && !spec.key.is_empty()
+        })
+}
+
 pub(crate) fn bind_statement(binder: &Binder<'_>, tree: &CdcTree) -> Result<BoundStatement> {
     let statement = match tree {
         CdcTree::Import { schema, listed, are_excluded, source: from, into } => {
@@ -264,6 +271,13 @@ pub(crate) fn bind_statement(binder: &Binder<'_>, tree: &CdcTree) -> Result<Boun
                 are_excluded: *are_excluded,
                 into,
             }
+        }
+        CdcTree::Resnapshot { is_source: false, name }
+            if reads_topic_by_key(&*binder.relation(name)?) =>
+        {
+            let table = binder.relation(name)?;
+            binder.check_owner(&PrivilegeObject::Relation(table.id))?;
+            CdcStatement::ResnapshotTopic { table }
         }
         CdcTree::Resnapshot { is_source: false, name } => {
             CdcStatement::Resnapshot { tables: vec![captured(binder, name)?], tag: "ALTER TABLE" }

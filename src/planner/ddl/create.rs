@@ -2,11 +2,11 @@
 
 use super::sinks::sink_planned;
 use super::temporary::is_temporary;
-use super::{cdc, constraints, sequences};
+use super::{cdc, collection_table, constraints, sequences};
 use crate::stream;
 use arrow::datatypes::{DataType, Field};
 use eddyline_protocol::ColumnType;
-use eddyline_protocol::cdc::CDC_TABLE;
+use eddyline_protocol::cdc::{CDC_TABLE, MONGODB_CDC};
 use eddyline_protocol::constraint::OnDuplicate;
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{
@@ -179,6 +179,13 @@ pub(crate) fn bind_relation(binder: &Binder<'_>, tree: &CreateTree) -> Result<Bo
     }
     if let Some(from) = tree.captured.as_ref().filter(|_| tree.without_columns.is_some()) {
         return cdc::bind_star(binder, tree, from);
+    }
+    if tree.kind == RelationKind::Table
+        && tree.captured.is_none()
+        && connector(binder, tree)?.is_some_and(|spec| spec.connector == MONGODB_CDC)
+        && let Some(bound) = collection_table::bind(binder, tree, &place)?
+    {
+        return Ok(bound);
     }
     if tree.without_columns.is_some() {
         let spec = connector(binder, tree)?.ok_or_else(no_connector)?;

@@ -1,12 +1,14 @@
 //! DROP of relations, with what depends on them.
 
 use super::constraints;
+use eddyline_protocol::cdc::DROP_WITH_TABLES;
 use eddyline_protocol::constraint::ForeignKey;
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::{FragmentHead, Relation, RelationKind};
 use eddyline_sql::bind::Binder;
 use eddyline_sql::bind::references::left_dangling;
 use eddyline_sql::statement::{BoundStatement, DdlStatement, DdlStep};
+use eddyline_types::value_parse::parse_bool;
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use sqlparser::ast::{ObjectName, Spanned};
 use std::collections::BTreeSet;
@@ -196,10 +198,14 @@ pub(super) fn drop_steps(
     let is_unread = |index: &&Arc<Relation>| {
         !is_dropped(index.id) && catalog.dependents(index.id).all(|reader| is_dropped(reader.id))
     };
-    let retired: BTreeSet<ObjectId> =
-        read.filter(|read| read.is_retired()).filter(is_unread).map(|index| index.id).collect();
+    let goes_with_readers = |read: &&Arc<Relation>| {
+        let option = read.spec().and_then(|spec| spec.options.get(DROP_WITH_TABLES));
+        read.is_retired() || option.is_some_and(|value| parse_bool(value).unwrap_or(false))
+    };
+    let unread: BTreeSet<ObjectId> =
+        read.filter(goes_with_readers).filter(is_unread).map(|read| read.id).collect();
     steps.extend((!order.is_empty()).then(|| DdlStep::Drop {
-        relations: order.iter().map(|r| r.id).chain(retired).collect(),
+        relations: order.iter().map(|r| r.id).chain(unread).collect(),
         cascade,
     }));
     Ok(steps)

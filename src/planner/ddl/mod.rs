@@ -2,6 +2,7 @@
 
 pub(super) mod alter;
 mod cdc;
+mod collection_table;
 mod comments;
 mod constraints;
 pub(super) mod create;

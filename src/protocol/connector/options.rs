@@ -96,6 +96,7 @@ const COMMON: &[OptionDef] = &[
     option("paused", Boolean),
     option("freshness", Duration),
     option("on_error", Text),
+    option("validate", Boolean),
     option("type", Text),
     option("primary_key", Text),
     option("force_append_only", Boolean),
@@ -140,6 +141,14 @@ const ENCODINGS: &[OptionDef] = &[
     address("schema.registry", PLAIN_URL),
     option("schema.registry.username", Text),
     option("schema.registry.password", Secret),
+    option("schema.registry.context", Text),
+    option("schema.registry.bearer.auth.token", Secret),
+    address("schema.registry.bearer.auth.issuer.endpoint.url", PLAIN_URL),
+    option("schema.registry.bearer.auth.client.id", Text),
+    option("schema.registry.bearer.auth.client.secret", Secret),
+    trust("schema.registry.bearer.auth.scope", Text),
+    trust("schema.registry.bearer.auth.logical.cluster", Text),
+    trust("schema.registry.bearer.auth.identity.pool.id", Text),
 ];
 
 const FILES: &[OptionDef] = &[
@@ -349,6 +358,8 @@ const BROKERS: &[OptionDef] = &[
     option("allow_create_stream", Boolean),
     option("consumer.durable_name", Text),
     option("consumer.ack_policy", Text),
+    option("jetstream.domain", Text),
+    option("inbox_prefix", Text),
     option("qos", Text),
     option("client_id", Text),
     option("clean_start", Boolean),
@@ -406,6 +417,9 @@ const DATABASES: &[OptionDef] = &[
             "ssl",
             "appname",
             "retrywrites",
+            "serverselectiontimeoutms",
+            "connecttimeoutms",
+            "sockettimeoutms",
             "w",
         ]),
     ),
@@ -420,6 +434,8 @@ const DATABASES: &[OptionDef] = &[
     option("ssl.key.location", File),
     option("database", Text),
     option("database.name", Text),
+    option("collection.name", Text),
+    option("drop_with_tables", Boolean),
     option("schema", Text),
     option("schema.name", Text),
     option("table", Text),
@@ -497,6 +513,21 @@ const MODELS: &[OptionDef] = &[
     option("cap_period", Duration),
     option("cap_connection", Text),
 ];
+
+/// These must wait for the end of a rolling upgrade. A name with a trailing dot is a prefix.
+const NEW_OPTIONS: &[&str] = &[
+    "validate",
+    "schema.registry.context",
+    "schema.registry.bearer.",
+    "jetstream.domain",
+    "inbox_prefix",
+    "drop_with_tables",
+];
+
+/// Whether the last release refuses an option.
+pub fn is_new(name: &str) -> bool {
+    NEW_OPTIONS.iter().any(|new| name == *new || new.ends_with('.') && name.starts_with(new))
+}
 
 /// All declarations.
 pub fn all() -> impl Iterator<Item = &'static OptionDef> {

@@ -128,3 +128,27 @@ impl OperatorDescription for SinkNode {
         true
     }
 }
+
+impl crate::FragmentGraph {
+    /// The operator of a sink's job.
+    pub fn sink(&self) -> Option<&SinkNode> {
+        self.fragments.iter().find_map(|fragment| match &fragment.chain.last()?.kind {
+            crate::OperatorKind::Sink(sink) => Some(&**sink),
+            _ => None,
+        })
+    }
+}
+
+impl crate::Catalog {
+    /// The columns of a sink that hold text in the layout of `json`: see `label_text_views`.
+    pub fn text_views(&self, node: &SinkNode) -> Vec<usize> {
+        let is_text = |at: usize| {
+            let column = self.relations.get(&node.relation).and_then(|sink| sink.columns.get(at));
+            column.is_some_and(|column| column.ty.sql_type() == eddyline_types::SqlType::Text)
+        };
+        let columns = &node.spec.columns;
+        (0..columns.len())
+            .filter(|at| columns[*at].ty.data_type == DataType::Utf8View && is_text(*at))
+            .collect()
+    }
+}

@@ -21,6 +21,7 @@ use eddyline_connect::SecretVault;
 use eddyline_connect::access::AccessPolicy;
 use eddyline_login::tls::ServerTls;
 use eddyline_protocol::control::{DmlSink, StatsByJob};
+use eddyline_protocol::guarantee::{GuaranteeCheck, RequestedGuarantee};
 use eddyline_protocol::{Catalog, Frontiers};
 use eddyline_serving::{CancelReason, ClusterView, LockGuard, ServingConfig, ServingEngine};
 use eddyline_store::Store;
@@ -482,6 +483,17 @@ impl SystemState for FrontendSystemState {
 
     fn sinks(&self) -> Vec<eddyline_system::SinkRow> {
         self.system.sinks()
+    }
+
+    fn guarantee_checks(
+        &self,
+    ) -> Vec<(eddyline_types::ObjectId, eddyline_types::JobId, GuaranteeCheck)> {
+        self.system.guarantee_checks()
+    }
+
+    fn requested_guarantee(&self, of: &eddyline_protocol::Relation) -> Option<RequestedGuarantee> {
+        let is_sink = of.kind() == eddyline_protocol::RelationKind::Sink;
+        eddyline_connect::requested_guarantee(of.spec()?, is_sink)
     }
 
     fn domains(&self) -> Vec<eddyline_system::DomainRow> {

@@ -163,7 +163,8 @@ fn runs_alone(session: &Session, bound: &BoundStatement) -> bool {
             session.frontend.ddl().runs_in_background(session, bound)
         }
         BoundStatement::Cdc(statement) => {
-            matches!(**statement, eddyline_sql::statement::CdcStatement::Verify { .. })
+            use eddyline_sql::statement::CdcStatement::{ResnapshotTopic, Verify};
+            matches!(**statement, Verify { .. } | ResnapshotTopic { .. })
         }
         BoundStatement::DropDatabase { .. }
         | BoundStatement::Subscribe(_)

@@ -20,6 +20,8 @@ pub struct CreateTree {
     /// For a sink, as in [`CreateViewTree`].
     pub zone: Option<String>,
     pub options_at: Option<usize>,
+    /// The bytes of the statement's text that each WITH clause takes.
+    pub with_clauses: Vec<std::ops::Range<usize>>,
     pub kind: RelationKind,
     /// CREATE TEMPORARY TABLE.
     pub temporary: bool,
@@ -346,6 +348,7 @@ impl CreateTree {
             after_encoding: None,
             zone: None,
             options_at: None,
+            with_clauses: Vec::new(),
         }
     }
 }
@@ -420,13 +423,15 @@ fn parse_table_clause(c: &mut TokenCursor<'_>, tree: &mut CreateTree) -> Result<
 
 /// Parses INCLUDE, WITH, EMIT or FORMAT, if one is next.
 fn parse_connector_clause(c: &mut TokenCursor<'_>, tree: &mut CreateTree) -> Result<bool> {
-    let kind = tree.kind;
+    let offset = |c: &TokenCursor<'_>| c.byte().min(c.byte_range().1) - c.byte_range().0;
+    let (kind, start) = (tree.kind, offset(c));
     if kind != RelationKind::Sink && c.eat_words(&["include"]) {
         include(c, tree)?;
     } else if c.eat_words(&["with"]) {
         tree.options_at = (kind == RelationKind::Sink || tree.watermark.is_some())
             .then(|| c.byte() - c.byte_range().0);
         tree.options.extend(options(c)?);
+        tree.with_clauses.push(start..offset(c));
         let is_about_time = |name: &str| {
             kind != RelationKind::Sink
                 && (name.starts_with("watermark.")

@@ -123,6 +123,11 @@ pub enum StatementTree {
     Verify {
         view: ObjectName,
     },
+    /// `VERIFY SINK name [REPAIR]`.
+    VerifySink {
+        sink: ObjectName,
+        repairs: bool,
+    },
     /// Transaction control.
     Transaction(TransactionTree),
     /// CREATE and DROP DATABASE.
@@ -299,6 +304,20 @@ pub(crate) fn parse_one(
     })
 }
 
+/// VERIFY of a view or a sink.
+fn parse_verify(c: &mut TokenCursor<'_>) -> Result<Option<StatementTree>> {
+    Ok(if c.eat_words(&["verify", "materialized", "view"]) {
+        Some(StatementTree::Verify { view: c.object_name()? })
+    } else if c.eat_words(&["verify", "sink"]) {
+        Some(StatementTree::VerifySink {
+            sink: c.object_name()?,
+            repairs: c.eat_words(&["repair"]),
+        })
+    } else {
+        None
+    })
+}
+
 fn parse_tree(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
     if let Some(command) = AdminCommand::parse(c)? {
         return Ok(StatementTree::Admin(command));
@@ -327,8 +346,8 @@ fn parse_tree(c: &mut TokenCursor<'_>) -> Result<StatementTree> {
         }
     } else if c.at_words(&["explain"]) {
         return parse_explain(c);
-    } else if c.eat_words(&["verify", "materialized", "view"]) {
-        return Ok(StatementTree::Verify { view: c.object_name()? });
+    } else if let Some(tree) = parse_verify(c)? {
+        return Ok(tree);
     } else if let Some(tree) = transaction::parse(c)? {
         return Ok(StatementTree::Transaction(tree));
     } else if c.at_words(&["prepare"]) {

@@ -31,6 +31,8 @@ pub enum AdminCommand {
     Node(NodeAdminCommand),
     /// VERIFY STORE: checks the integrity of the store's objects.
     VerifyStore,
+    /// `VERIFY SINK name [REPAIR]`.
+    VerifySink(Box<SinkVerification>),
     /// `ALTER SYSTEM RESET CLOCK`: epochs follow the wall clock, also backwards.
     ResetClock,
     /// `REPAIR TABLE | MATERIALIZED VIEW | INDEX | SINK | SOURCE name`, with the name as it was written.
@@ -41,6 +43,14 @@ pub enum AdminCommand {
     ShowDefinitions,
     /// APPLY: brings the database to what files define.
     Apply(Box<ApplyRequest>),
+}
+
+#[derive(Clone, Debug)]
+pub struct SinkVerification {
+    pub sink: std::sync::Arc<eddyline_protocol::Relation>,
+    /// The rows that its target should have.
+    pub query: super::SelectQuery,
+    pub repairs: bool,
 }
 
 /// Parses what follows a command's keywords.
@@ -107,6 +117,8 @@ impl AdminCommand {
         match self {
             // APPLY checks each statement that it runs.
             Self::Flush | Self::Wait | Self::ShowDefinitions | Self::Apply(_) => Ok(()),
+            // Its binder has checked the owner.
+            Self::VerifySink(_) => Ok(()),
             Self::CancelJobs(jobs) => jobs
                 .iter()
                 .try_for_each(|job| check_owner_if_exists(binder, PrivilegeObject::Relation(*job))),
@@ -133,6 +145,7 @@ impl AdminCommand {
             Self::VerifyStore => {
                 ("VERIFY", StatementKind::Store, &["object", "table_id", "problem"])
             }
+            Self::VerifySink(_) => ("VERIFY", StatementKind::Store, &["difference", "key"]),
             Self::Compact => ("VACUUM", StatementKind::Store, &[]),
             Self::ShowDefinitions => ("SHOW", StatementKind::Show, &["statement"]),
             Self::Apply(_) => (

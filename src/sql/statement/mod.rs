@@ -12,7 +12,7 @@ mod discovery;
 mod kind;
 mod transaction;
 
-pub use admin::{AdminCommand, CommandDescription};
+pub use admin::{AdminCommand, CommandDescription, SinkVerification};
 pub use copy::{CopyColumns, CopyIn, CopyOptions};
 pub use ddl::{
     AlterConnector, CreateRelation, DdlStatement, DdlStep, ReplaceRelations, ReplacementDefinition,
@@ -226,6 +226,8 @@ pub enum CdcStatement {
         create: Box<ParsedStatement>,
         options: Vec<(String, String)>,
     },
+    /// CREATE TABLE with a CDC connector: the statements that create `source` and the table.
+    CreateWithSource { statements: [String; 2], source: String },
     /// IMPORT FOREIGN SCHEMA: the tables that are listed, or all others.
     Import {
         source: Arc<Relation>,
@@ -236,6 +238,8 @@ pub enum CdcStatement {
     },
     /// RESNAPSHOT.
     Resnapshot { tables: Vec<Arc<Relation>>, tag: &'static str },
+    /// RESNAPSHOT of a table that reads a Kafka topic by key.
+    ResnapshotTopic { table: Arc<Relation> },
     /// VERIFY TABLE.
     Verify { table: Arc<Relation> },
 }

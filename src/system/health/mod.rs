@@ -137,8 +137,20 @@ pub fn evaluate(
             health.worst = uncompacted.remove(id).or(health.worst.take());
         }
     }
-    add_missing_input(&mut report, catalog, &inputs, now);
+    add_missing_input(&mut report, catalog, &inputs, weak_guarantees(system, now), now);
     report
+}
+
+/// Each with the relation that has it: a source, or else a job that reads one.
+fn weak_guarantees(system: &dyn SystemState, now: u64) -> Vec<(ObjectId, HealthFinding)> {
+    let newest = crate::guarantees::newest_checks(system);
+    let findings = system.guarantee_checks().into_iter().filter_map(|(id, job, _)| {
+        let check = newest.get(&id)?;
+        let finding = HealthFinding::new(reason::WEAK_GUARANTEE, id, check.checked_ms, now);
+        let finding = finding.with_error(Some(&check.weakest()?.cause));
+        Some([(id, finding.clone()), (job.into(), finding)])
+    });
+    findings.flatten().collect()
 }
 
 /// Passes missing input downstream, beside the delays: neither hides the other.
@@ -146,6 +158,7 @@ fn add_missing_input(
     report: &mut HealthReport,
     catalog: &Catalog,
     inputs: &BTreeMap<ObjectId, Vec<ObjectId>>,
+    weak: Vec<(ObjectId, HealthFinding)>,
     now: u64,
 ) {
     let rejected = catalog.rejections.iter().filter_map(|(id, of)| {
@@ -165,8 +178,9 @@ fn add_missing_input(
         }
         readers
     });
-    for (finding, count) in rejected.chain(dropped) {
-        let (mut affected, mut seen) = (vec![finding.object], BTreeSet::new());
+    let own = rejected.chain(dropped).map(|(finding, count)| (finding.object, finding, count));
+    for (first, finding, count) in own.chain(weak.into_iter().map(|(id, of)| (id, of, None))) {
+        let (mut affected, mut seen) = (vec![first], BTreeSet::new());
         while let Some(id) = affected.pop() {
             let Some(health) = report.get_mut(&id).filter(|_| seen.insert(id)) else { continue };
             health.rejected.extend(count.map(|count| (finding.object, count)));

@@ -5,7 +5,7 @@
 pub enum HealthStatus {
     #[default]
     Healthy,
-    /// Current, but without some input that was rejected.
+    /// Current, but without some input that was rejected, or with a weaker guarantee.
     Degraded,
     /// Further behind than its target.
     Lagging,
@@ -56,6 +56,7 @@ macro_rules! reasons {
 reasons! {
     REJECTED_ROWS, "rejected_rows", Degraded, "has rejected input", "Find it in eddy_catalog.errors. Fix the cause and run REPLAY ERRORS, or run DISMISS ERRORS.";
     DROPPED_COLUMN, "dropped_column", Degraded, "reads a column that its source has dropped", "Replace it with a query without that column, or add the column at the source again.";
+    WEAK_GUARANTEE, "weak_guarantee", Degraded, "has a weaker guarantee than it asks for", "Find the remedy in eddy_catalog.guarantees, or accept it with validate = 'false'.";
     SOURCE_BACKLOG, "source_backlog", Lagging, "has a backlog", "Raise source_rate_limit, or the parallelism of the jobs that read it.";
     SOURCE_BLOCKED, "source_blocked", Lagging, "waits for an upstream writer", "Commit or abort its transaction, or wait until that times out.";
     SINK_BACKLOG, "sink_backlog", Lagging, "has undelivered changes", "Check the target's response time, and sink_rate_limit.";

@@ -4,11 +4,14 @@
 //! Upserts carry a rising version, so a repeat changes nothing. Appends rely on insert
 //! deduplication, which needs the same batch again: its bounds go into a progress table first.
 
+mod guarantee;
 mod row_binary;
 mod table;
+mod target;
 mod types;
 
 use super::entry::{Connector, EMPTY_CONNECTOR, SinkConnector};
+use crate::guarantee::{Inspection, by_exactly_once};
 use crate::network::service_client::{HTTP_SCHEMES, ServiceClient};
 use crate::network::tls::TlsCertificates;
 use crate::options::{self, OptionReader, refused};
@@ -19,11 +22,13 @@ use crate::sink::{
 use async_trait::async_trait;
 use eddyline_objects::HttpResponse;
 use eddyline_protocol::ConnectorSpec;
+use eddyline_protocol::guarantee::Delivery;
 use eddyline_types::{Error, Result};
 use std::time::Duration;
 use table::ClickHouseTable;
 
 const TOO_MANY_PARTS: u32 = 252;
+const ACCESS_DENIED: u32 = 497;
 /// Exceptions about a row: it violates a constraint, its JSON is invalid, or a computed column
 /// cannot parse, convert or divide its values.
 const ROW_EXCEPTIONS: [u32; 21] =
@@ -128,22 +133,17 @@ impl ClickHouseClient {
     }
 
     /// `body` is a statement, and after a line break its data.
-    async fn send(&self, body: Vec<u8>, settings: &[(&str, &str)]) -> Result<HttpResponse> {
+    fn request(&self, body: Vec<u8>, settings: &[(&str, &str)]) -> reqwest::RequestBuilder {
         // Without the first, an error may follow status 200. With asynchronous inserts, a success
         // may not be durable.
         let settings = [&[("wait_end_of_query", "1"), ("async_insert", "0")], settings].concat();
-        let request = self.http.request(reqwest::Method::POST, &[], &settings);
-        self.http
-            .send(
-                self.spec
-                    .login
-                    .iter()
-                    .fold(request, |request, (user, password)| {
-                        request.basic_auth(user, Some(password))
-                    })
-                    .body(body),
-            )
-            .await
+        let request = self.http.request(reqwest::Method::POST, &[], &settings).body(body);
+        let login = self.spec.login.iter();
+        login.fold(request, |request, (user, password)| request.basic_auth(user, Some(password)))
+    }
+
+    async fn send(&self, body: Vec<u8>, settings: &[(&str, &str)]) -> Result<HttpResponse> {
+        self.http.send(self.request(body, settings)).await
     }
 
     fn failure(&self, response: &HttpResponse) -> Error {
@@ -182,6 +182,24 @@ impl ClickHouseClient {
             .ok_or_else(|| self.failure(&response))
     }
 
+    /// Returns its name if it was missing.
+    async fn create_progress_table(&self) -> Result<Option<&str>> {
+        let Some(progress) = &self.spec.progress_table else { return Ok(None) };
+        if self.progress(progress, "").await.is_ok() {
+            return Ok(None);
+        }
+        let definition = "(sink String, number Int64, start Int64, end Int64) ENGINE = \
+                          ReplacingMergeTree(number) ORDER BY sink";
+        let statement =
+            format!("CREATE TABLE IF NOT EXISTS {} {definition}", self.qualified(progress));
+        self.execute(statement).await.map_err(|error| {
+            error.with_hint(format!(
+                "Create table {progress} {definition} there, or set exactly_once = 'false'."
+            ))
+        })?;
+        self.progress(progress, "").await.map(|_| Some(progress.as_str()))
+    }
+
     /// The last row of a sink in the progress table: its number, and the bounds of a batch. They
     /// are equal once that is inserted.
     async fn progress(&self, table: &str, sink: &str) -> Result<Option<[i64; 3]>> {
@@ -217,27 +235,10 @@ pub(crate) async fn check_connection(sink: ConnectorSpec) -> Result<Vec<String>>
             ));
         }
     }
-    if let Some(progress) = &client.spec.progress_table
-        && client.progress(progress, "").await.is_err()
-    {
-        let definition = "(sink String, number Int64, start Int64, end Int64) ENGINE = \
-                          ReplacingMergeTree(number) ORDER BY sink";
-        let created = client
-            .execute(format!(
-                "CREATE TABLE IF NOT EXISTS {} {definition}",
-                client.qualified(progress)
-            ))
-            .await;
-        created.map_err(|error| {
-            error.with_hint(format!(
-                "Create table {progress} {definition} there, or set exactly_once = 'false'."
-            ))
-        })?;
-        client.progress(progress, "").await?;
-        warnings.extend(table.is_replicated.then(|| {
-            format!("table {progress} must be replicated too if the URL leads to several replicas")
-        }));
-    }
+    let created = client.create_progress_table().await?;
+    warnings.extend(created.filter(|_| table.is_replicated).map(|progress| {
+        format!("table {progress} must be replicated too if the URL leads to several replicas")
+    }));
     Ok(warnings)
 }
 
@@ -290,6 +291,10 @@ impl ClickHouseWriter {
 impl SinkWriter for ClickHouseWriter {
     async fn position(&mut self, first: i64) -> Result<Option<i64>> {
         let Some(table) = &self.client.spec.progress_table else { return Ok(None) };
+        if first == 0 {
+            // CREATE may have skipped its check.
+            self.client.create_progress_table().await?;
+        }
         let [number, start, end] =
             self.client.progress(table, &self.sink.name).await?.unwrap_or([0, first, first]);
         self.number = number;
@@ -371,5 +376,16 @@ pub(super) const CONNECTOR: Connector = Connector {
         "timeout",
         "batch.",
     ],
+    delivery: |spec, _| match spec.format.as_str() {
+        "upsert" => (Delivery::Idempotent, None),
+        _ => by_exactly_once(spec),
+    },
+    inspect_sink: Some(Inspection {
+        run: |peer| Box::pin(guarantee::inspect(peer)),
+        repeats: true,
+    }),
+    open_target: Some(|params| {
+        Box::pin(async { Ok(Box::new(target::ClickHouseTarget::open(params).await?) as _) })
+    }),
     ..EMPTY_CONNECTOR
 };

@@ -164,12 +164,24 @@ impl ClickHouseType {
                 &Datum::Timestamp(
                     days * 86_400,
                     eddyline_formats::convert::TickUnit::Seconds,
-                    true,
+                    false,
                 ),
                 out,
             )?,
-            (Self::Time { bytes, tick_nanos, range }, Datum::Timestamp(count, unit, _)) => {
-                let nanos = i128::from(*count) * i128::from(unit.nanos());
+            (
+                Self::Time { bytes, tick_nanos, range, zone },
+                Datum::Timestamp(count, unit, is_instant),
+            ) => {
+                let mut nanos = i128::from(*count) * i128::from(unit.nanos());
+                if let (Some(zone), false) = (zone, is_instant) {
+                    // The column must show the same wall time, which a change of the clocks may skip.
+                    let local = i64::try_from(nanos / 1000)
+                        .ok()
+                        .filter(|of| of.unsigned_abs() < 1 << 60)?;
+                    let instant =
+                        Some(zone.to_instant(local)).filter(|of| zone.to_local(*of) == local)?;
+                    nanos += i128::from(instant - local) * 1000;
+                }
                 let ticks = Some(nanos / tick_nanos)
                     .filter(|ticks| nanos % tick_nanos == 0 && range.contains(ticks))?;
                 out.extend_from_slice(&ticks.to_le_bytes()[..*bytes]);

@@ -5,6 +5,7 @@ use super::types::{ClickHouseType, arguments, call, unquoted};
 use super::{ClickHouseClient, quoted};
 use crate::options::refused;
 use crate::sink::{SinkChanges, SinkWriterParams, rejection};
+use arrow::array::{ArrayRef, RecordBatch};
 use eddyline_formats::Datum;
 use eddyline_formats::changes::find_column;
 use eddyline_formats::convert::from_arrow::{self, ArrayOrigin};
@@ -12,7 +13,7 @@ use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, Result, SqlState, SqlType};
 use std::collections::BTreeSet;
 
-const UPSERT_ENGINE: &str = "Use ENGINE = ReplacingMergeTree(version, is_deleted), with a UInt64 \
+pub(super) const UPSERT_ENGINE: &str = "Use ENGINE = ReplacingMergeTree(version, is_deleted), with a UInt64 \
                              and a UInt8 column that the sink does not have.";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -22,15 +23,16 @@ enum ColumnContent {
     IsDeleted,
 }
 
-struct FilledColumn {
-    name: String,
-    type_name: String,
-    of: ClickHouseType,
+pub(super) struct FilledColumn {
+    pub name: String,
+    pub type_name: String,
+    pub of: ClickHouseType,
     content: ColumnContent,
 }
 
 pub(super) struct ClickHouseTable {
-    columns: Vec<FilledColumn>,
+    /// The sink's, and then those of the engine.
+    pub columns: Vec<FilledColumn>,
     /// The INSERT, and the names and types with which its data begins. The server refuses it if the
     /// table has changed.
     pub header: Vec<u8>,
@@ -74,12 +76,13 @@ fn engine_columns(
     Ok(version.into_iter().chain([(deleted, ColumnContent::IsDeleted)]).collect())
 }
 
-/// Without a window, the server accepts a deduplication token and ignores it.
-async fn check_deduplication(
+/// The remedy if a table does not deduplicate. Without a window, the server accepts a deduplication
+/// token and ignores it.
+pub(super) async fn missing_deduplication(
     client: &ClickHouseClient,
     engine: &str,
     definition: &str,
-) -> Result<()> {
+) -> Result<Option<String>> {
     let is_replicated = engine.starts_with("Replicated") || engine.starts_with("Shared");
     let setting = if is_replicated {
         "replicated_deduplication_window"
@@ -97,27 +100,23 @@ async fn check_deduplication(
             .or(default.first().map(|[value]| value.as_str()))
             .is_some_and(|value| !value.starts_with('0'))
     {
-        return Ok(());
+        return Ok(None);
     }
-    Err(Error::user(
-        SqlState::NOT_IN_PREREQUISITE_STATE,
-        format!("the {engine} table does not deduplicate inserts, so a retry could double rows"),
-    )
-    .with_hint(format!(
+    Ok(Some(format!(
         "Run ALTER TABLE ... MODIFY SETTING {setting} = 1000 on a MergeTree table, or set \
          exactly_once = 'false'."
     )))
 }
 
-/// `described` has the name, type and kind of default of each column.
+/// `described` has the name, type and kind of default of each column, and the server's time zone.
 fn filled_column(
-    described: &[[String; 3]],
+    described: &[[String; 4]],
     sink: &ConnectorSpec,
     name: &str,
     content: ColumnContent,
 ) -> Result<FilledColumn> {
     let found = find_column(described.iter().map(|[name, ..]| name.as_str()), name);
-    let [name, type_name, kind] = &described[found.ok_or_else(|| {
+    let [name, type_name, kind, zone] = &described[found.ok_or_else(|| {
         Error::user(SqlState::UNDEFINED_COLUMN, format!("the table has no column \"{name}\""))
     })?];
     if matches!(kind.as_str(), "MATERIALIZED" | "ALIAS") {
@@ -125,7 +124,7 @@ fn filled_column(
             "column \"{name}\" of the table is computed, and cannot be written"
         )));
     }
-    let of = ClickHouseType::parse(type_name, 0).ok_or_else(|| {
+    let of = ClickHouseType::parse(type_name, zone, 0).ok_or_else(|| {
         Error::unsupported(format!("type {type_name} of column \"{name}\" is not supported"))
     })?;
     let (fits, ours) = match content {
@@ -166,6 +165,28 @@ fn check_key(sink: &ConnectorSpec, columns: &[FilledColumn], sorting_key: &str) 
         .with_detail("The table replaces rows by those."))
 }
 
+fn insert_settings(
+    client: &ClickHouseClient,
+    columns: &[FilledColumn],
+) -> Vec<(&'static str, &'static str)> {
+    let mut settings = vec![
+        ("insert_deduplicate", "1"),
+        ("insert_distributed_sync", "1"),
+        ("input_format_with_types_use_header", "1"),
+    ];
+    if client.spec.progress_table.is_some() {
+        settings.push(("deduplicate_blocks_in_dependent_materialized_views", "1"));
+    }
+    if columns.iter().any(|of| of.type_name.contains("JSON")) {
+        settings.extend([
+            ("input_format_binary_read_json_as_string", "1"),
+            ("input_format_try_infer_dates", "0"),
+            ("input_format_try_infer_datetimes", "0"),
+        ]);
+    }
+    settings
+}
+
 impl ClickHouseTable {
     pub async fn describe(client: &ClickHouseClient, sink: &ConnectorSpec) -> Result<Self> {
         let [database, table] =
@@ -184,7 +205,7 @@ impl ClickHouseTable {
         let [engine, definition, sorting_key] = found.await?.pop().ok_or_else(missing)?;
         let described = client
             .query(format!(
-                "SELECT name, type, default_kind FROM system.columns WHERE database = {database} \
+                "SELECT name, type, default_kind, timezone() FROM system.columns WHERE database = {database} \
                  AND table = {table}"
             ))
             .await?;
@@ -204,8 +225,13 @@ impl ClickHouseTable {
         }
         if client.spec.is_upsert {
             check_key(sink, &columns, &sorting_key)?;
-        } else if client.spec.progress_table.is_some() {
-            check_deduplication(client, &engine, &definition).await?;
+        } else if client.spec.progress_table.is_some()
+            && let Some(remedy) = missing_deduplication(client, &engine, &definition).await?
+        {
+            let message = format!(
+                "the {engine} table does not deduplicate inserts, so a retry could double rows"
+            );
+            return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message).with_hint(remedy));
         }
         let names =
             Vec::from_iter(columns.iter().map(|column| quoted(&column.name, '`'))).join(", ");
@@ -218,18 +244,7 @@ impl ClickHouseTable {
             .map(|of| &of.name)
             .chain(columns.iter().map(|of| &of.type_name))
             .for_each(|text| put_string(text.as_bytes(), &mut header));
-        let mut settings = vec![
-            ("insert_deduplicate", "1"),
-            ("insert_distributed_sync", "1"),
-            ("input_format_with_types_use_header", "1"),
-        ];
-        if columns.iter().any(|of| of.type_name.contains("JSON")) {
-            settings.extend([
-                ("input_format_binary_read_json_as_string", "1"),
-                ("input_format_try_infer_dates", "0"),
-                ("input_format_try_infer_datetimes", "0"),
-            ]);
-        }
+        let settings = insert_settings(client, &columns);
         Ok(ClickHouseTable {
             columns,
             header,
@@ -238,17 +253,34 @@ impl ClickHouseTable {
         })
     }
 
+    fn column_with(&self, content: ColumnContent) -> Option<&str> {
+        self.columns.iter().find(|of| of.content == content).map(|of| of.name.as_str())
+    }
+
+    pub fn version_column(&self) -> Option<&str> {
+        self.column_with(ColumnContent::Version)
+    }
+
+    pub fn deletion_column(&self) -> Option<&str> {
+        self.column_with(ColumnContent::IsDeleted)
+    }
+
+    /// The columns as they are written: 1.0 and 1.00 are one key, also as strings.
+    pub fn values(rows: &RecordBatch, key: &[usize]) -> Result<Vec<ArrayRef>> {
+        let trimmed = eddyline_formats::message::with_trimmed_numbers(rows)?;
+        let column = |at| if key.contains(&at) { &trimmed } else { rows }.column(at).clone();
+        Ok((0..rows.num_columns()).map(column).collect())
+    }
+
     /// The body of an insert, which is valid only if no row is rejected.
     pub fn encode(
         &self,
         changes: &SinkChanges,
         sink: &SinkWriterParams,
     ) -> Result<(Vec<u8>, Vec<(usize, Error)>)> {
-        // 1.0 and 1.00 are one key, also as strings.
-        let trimmed = eddyline_formats::message::with_trimmed_numbers(&changes.rows)?;
-        let columns = (0..trimmed.num_columns())
-            .map(|at| if sink.key.contains(&at) { &trimmed } else { &changes.rows }.column(at));
+        let columns = Self::values(&changes.rows, &sink.key)?;
         let values = columns
+            .iter()
             .map(|column| from_arrow::reader(column, ArrayOrigin::Own))
             .collect::<Result<Vec<_>>>()?;
         let mut body = self.header.clone();

@@ -1,6 +1,7 @@
 //! ClickHouse's data types, parsed from their names.
 
 use eddyline_types::SqlType;
+use eddyline_types::time_zone::Zone;
 use std::ops::RangeInclusive;
 
 const MAX_DEPTH: usize = 64;
@@ -30,6 +31,8 @@ pub(super) enum ClickHouseType {
         bytes: usize,
         tick_nanos: i128,
         range: RangeInclusive<i128>,
+        /// In which it shows an instant. A date has none.
+        zone: Option<Zone>,
     },
     Enum {
         bytes: usize,
@@ -42,7 +45,7 @@ pub(super) enum ClickHouseType {
 }
 
 /// The characters outside quotes and inner parentheses.
-fn top_level(text: &str) -> impl Iterator<Item = (usize, char)> {
+pub(super) fn top_level(text: &str) -> impl Iterator<Item = (usize, char)> {
     let mut quote = None;
     let mut is_escaped = false;
     let mut depth = 0;
@@ -96,9 +99,10 @@ pub(super) fn unquoted(text: &str) -> String {
 
 impl ClickHouseType {
     /// `None` for a type that is not supported.
-    pub fn parse(text: &str, depth: usize) -> Option<Self> {
-        let inner =
-            |text: &str| if depth < MAX_DEPTH { Self::parse(text, depth + 1) } else { None };
+    pub fn parse(text: &str, server_zone: &str, depth: usize) -> Option<Self> {
+        let inner = |text: &str| {
+            if depth < MAX_DEPTH { Self::parse(text, server_zone, depth + 1) } else { None }
+        };
         let label = |pair: &&str| {
             pair.rsplit_once(" = ")
                 .and_then(|(label, number)| Some((unquoted(label), number.parse().ok()?)))
@@ -108,6 +112,9 @@ impl ClickHouseType {
             None => Some((None, inner(text)?)),
         };
         let (name, given) = call(text);
+        let zone = |at: usize| {
+            Zone::named(&given.get(at).map_or(server_zone.into(), |of| unquoted(of))).ok()
+        };
         Some(match (name, given.as_slice()) {
             ("Bool", _) => Self::Bool,
             ("Float32", _) => Self::Float32,
@@ -127,18 +134,31 @@ impl ClickHouseType {
             ("UUID", _) => Self::Uuid,
             ("IPv4", _) => Self::Ipv4,
             ("IPv6", _) => Self::Ipv6,
-            ("Date", _) => {
-                Self::Time { bytes: 2, tick_nanos: DAY_NANOS, range: 0..=u16::MAX.into() }
+            ("Date", _) => Self::Time {
+                bytes: 2,
+                tick_nanos: DAY_NANOS,
+                range: 0..=u16::MAX.into(),
+                zone: None,
+            },
+            ("Date32", _) => {
+                Self::Time { bytes: 4, tick_nanos: DAY_NANOS, range: WIDE_DAYS, zone: None }
             }
-            ("Date32", _) => Self::Time { bytes: 4, tick_nanos: DAY_NANOS, range: WIDE_DAYS },
-            ("DateTime", _) => {
-                Self::Time { bytes: 4, tick_nanos: 1_000_000_000, range: 0..=u32::MAX.into() }
-            }
+            ("DateTime", _) => Self::Time {
+                bytes: 4,
+                tick_nanos: 1_000_000_000,
+                range: 0..=u32::MAX.into(),
+                zone: Some(zone(0)?),
+            },
             ("DateTime64", [precision, ..]) => {
                 let tick_nanos = 10_i128.pow(9_u32.checked_sub(precision.parse().ok()?)?);
                 let [first, end] = [*WIDE_DAYS.start(), WIDE_DAYS.end() + 1]
                     .map(|day| day * DAY_NANOS / tick_nanos);
-                Self::Time { bytes: 8, tick_nanos, range: first..=(end - 1).min(i64::MAX.into()) }
+                Self::Time {
+                    bytes: 8,
+                    tick_nanos,
+                    range: first..=(end - 1).min(i64::MAX.into()),
+                    zone: Some(zone(1)?),
+                }
             }
             ("Decimal", [precision, scale]) => {
                 let precision: usize = precision.parse().ok()?;

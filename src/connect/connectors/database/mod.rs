@@ -11,6 +11,7 @@ mod postgres;
 pub(crate) mod sink;
 
 use super::entry::{Connector, EMPTY_CONNECTOR, SOURCE, SinkConnector, SourceConnector};
+use crate::guarantee::Inspection;
 use eddyline_env::spawn::JoinHandle;
 use eddyline_protocol::cdc::AUTO_SCHEMA_CHANGE;
 use eddyline_types::Error;
@@ -104,6 +105,13 @@ pub(super) const DATABASE_SINK: Connector = Connector {
         "jdbc.url",
         AUTO_SCHEMA_CHANGE,
     ],
+    inspect_sink: Some(Inspection {
+        run: |peer| Box::pin(sink::guarantee::inspect(peer)),
+        repeats: false,
+    }),
+    open_target: Some(|params| {
+        Box::pin(async { Ok(Box::new(sink::read_back::DatabaseTarget::open(params).await?) as _) })
+    }),
     ..EMPTY_CONNECTOR
 };
 

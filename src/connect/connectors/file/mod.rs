@@ -46,6 +46,7 @@ pub(crate) use spec::FileSpec;
 pub(crate) use store_options::file_location;
 
 use super::entry::{Connector, EMPTY_CONNECTOR, SOURCE, SinkConnector, SourceConnector};
+use crate::guarantee::Inspection;
 
 pub(super) const FILE_SINK: Connector = Connector {
     sink: Some(SinkConnector {
@@ -65,6 +66,10 @@ pub(super) const FILE_SINK: Connector = Connector {
         "rollover_seconds",
     ],
     place: Some(file_location),
+    inspect_sink: Some(Inspection {
+        run: |peer| Box::pin(async move { FileSinkSpec::parse(&peer.spec)?.inspect().await }),
+        repeats: false,
+    }),
     ..EMPTY_CONNECTOR
 };
 

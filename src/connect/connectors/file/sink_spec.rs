@@ -9,6 +9,7 @@ use crate::sink::planner_options;
 use chrono::format::{Item, StrftimeItems};
 use eddyline_objects::{CloudService, ObjectStorage};
 use eddyline_protocol::ConnectorSpec;
+use eddyline_protocol::guarantee::{Caveat, Delivery};
 use eddyline_types::{Error, Result, SqlState};
 use std::time::Duration;
 
@@ -25,6 +26,10 @@ pub(crate) struct FileSinkSpec {
     pub(super) rollover: Duration,
     /// Without it there are no manifests, and the store only has to allow puts.
     pub(super) exactly_once: bool,
+}
+
+fn probe_name() -> String {
+    format!("{}probe-{:016x}", super::sink::MANIFESTS, eddyline_env::random::next_u64())
 }
 
 impl FileSinkSpec {
@@ -77,12 +82,29 @@ impl FileSinkSpec {
         Ok(FileSinkSpec { url, output, levels, prefix, max_rows, rollover, exactly_once })
     }
 
+    /// Exactly-once delivery needs a store that refuses to overwrite a manifest.
+    pub(crate) async fn inspect(&self) -> Result<Vec<Caveat>> {
+        if !self.exactly_once || CloudService::of(&self.url).is_none() {
+            return Ok(Vec::new());
+        }
+        let (objects, name) = (ObjectStorage::open(&self.url)?, probe_name());
+        objects.put_if_absent(&name, "eddyline".into()).await?;
+        let is_supported = objects.probe_conditional_write(&name, "eddyline".into()).await;
+        objects.delete(&name).await.ok();
+        let is_supported =
+            is_supported.ok_or_else(|| Error::unavailable("the store has not answered"))?;
+        Ok(Vec::from_iter((!is_supported).then(|| {
+            Caveat::weakens(
+                Delivery::AtLeastOnce,
+                "the store lacks conditional writes, so a failover can repeat rows",
+                "Use a store that has them, or create the sink with exactly_once = 'false'.",
+            )
+        })))
+    }
+
     /// Checks that the directory is writable. Returns warnings.
     pub(crate) async fn check_connection(&self) -> Result<Vec<String>> {
-        let (objects, name) = (
-            ObjectStorage::open(&self.url)?,
-            format!("{}probe-{:016x}", super::sink::MANIFESTS, eddyline_env::random::next_u64()),
-        );
+        let (objects, name) = (ObjectStorage::open(&self.url)?, probe_name());
         if !self.exactly_once {
             objects.put(&name, "eddyline".into()).await?;
             objects.delete(&name).await.ok();
@@ -95,7 +117,6 @@ impl FileSinkSpec {
         readable.await.map_err(|error| {
             error.with_hint("With exactly_once = 'false', the sink only needs to put objects.")
         })?;
-        objects.probe_conditional_write(&name, "eddyline".into()).await;
         match objects.delete(&name).await {
             Err(error) if error.sqlstate() == SqlState::INSUFFICIENT_PRIVILEGE => {
                 Ok(vec![format!(

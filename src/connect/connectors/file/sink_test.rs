@@ -22,6 +22,7 @@ async fn writer(folder: &Path, first: i64) -> (FileSinkWriter, Option<i64>) {
         ..Default::default()
     };
     let opening = SinkWriterParams {
+        guarantee: Default::default(),
         relation: Default::default(),
         name: "s".into(),
         timelines: vec![],

@@ -1,10 +1,12 @@
-//! The `iceberg` connector, over `eddyline_iceberg`: its `options`, the `sink`, the `source`, and
-//! `query` for SELECT.
+//! The `iceberg` connector, over `eddyline_iceberg`: its `options`, the `sink` and its `target`,
+//! the `source` and its `position`, and `query` for SELECT.
 
 mod options;
+mod position;
 pub(crate) mod query;
 pub(crate) mod sink;
 pub(crate) mod source;
+mod target;
 
 use super::entry::{Connector, EMPTY_CONNECTOR, SOURCE, SinkConnector, SourceConnector};
 use eddyline_protocol::cdc::AUTO_SCHEMA_CHANGE;
@@ -32,6 +34,7 @@ pub(super) const CONNECTOR: Connector = Connector {
     alterable: &[
         "catalog.",
         "s3.",
+        "ssl.",
         "gcs.",
         "azblob.",
         "vended_credentials",
@@ -48,5 +51,7 @@ pub(super) const CONNECTOR: Connector = Connector {
     ignored: |options, _| {
         options.when(true, &["catalog.name"], "warehouse.path selects the catalog")
     },
+    set_up_options: &["create_table_if_not_exists"],
+    open_target: Some(|params| Box::pin(async { Ok(Box::new(sink::open_target(params)?) as _) })),
     ..EMPTY_CONNECTOR
 };

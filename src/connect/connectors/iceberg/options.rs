@@ -1,9 +1,10 @@
 //! The options that name an Iceberg table, in RisingWave's spelling.
 
 use crate::access::AccessPolicy;
+use crate::network::tls::{TlsCertificates, TlsMode};
 use crate::options::{OptionReader, invalid};
 use eddyline_iceberg::{CatalogLocation, RestSettings, TableSettings};
-use eddyline_objects::{AwsSigner, url_options};
+use eddyline_objects::{AwsSigner, HttpClient, HttpSettings, url_options};
 use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
@@ -151,6 +152,11 @@ fn rest_settings(
         timeout: options.duration("timeout", Duration::from_secs(20))?,
         ..RestSettings::default()
     };
+    let certificates = TlsCertificates::parse_for(options, uri.starts_with("https:"))?;
+    if access.is_some() && certificates != TlsCertificates::default() {
+        let tls = Some(certificates.config(TlsMode::VerifyFull)?);
+        settings.client = Some(HttpClient::new(HttpSettings { tls, ..HttpSettings::default() })?);
+    }
     // The options of the other ways to log in stay unread, and are refused.
     if options.flag("catalog.rest.sigv4_enabled", false)? {
         if store.contains_key("role_arn") {

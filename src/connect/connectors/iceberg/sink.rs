@@ -1,15 +1,17 @@
 //! The Iceberg sink.
 
 use super::options::table_settings;
+use super::target::IcebergTarget;
 use crate::access::AccessPolicy;
 use crate::options::OptionReader;
 use crate::sink::{
     SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams, planner_options,
 };
+use crate::sink_target::TargetParams;
 use async_trait::async_trait;
 use eddyline_iceberg::{
-    CatalogLocation, IcebergTable, MaintenancePolicy, TableCommitter, TableDeclaration,
-    TableSettings,
+    CatalogLocation, FieldBinding, IcebergTable, MaintenancePolicy, TableCommitter,
+    TableDeclaration, TableSettings,
 };
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::cdc::AUTO_SCHEMA_CHANGE;
@@ -91,6 +93,10 @@ impl IcebergSinkSpec {
                 .unwrap_or(false),
             repeated_columns: options.number(REPEATED_COLUMNS, 0, 0)? as usize,
             first_sink: options.text(FIRST_SINK).map(str::to_owned),
+            binding: match options.text(FIRST_SINK) {
+                Some(_) => FieldBinding::AnyName,
+                None => FieldBinding::Name,
+            },
             may_add_columns: options.flag(AUTO_SCHEMA_CHANGE, creates)?,
             may_widen: options.flag(AUTO_SCHEMA_CHANGE, creates)?,
         };
@@ -121,6 +127,11 @@ pub(crate) async fn check_connection(
         .map_err(if_missing("create_table_if_not_exists = 'true' creates it."))?;
     let warnings = declared.check(&table)?;
     table.probe().await.map(|()| warnings)
+}
+
+pub(super) fn open_target(params: TargetParams) -> Result<IcebergTarget> {
+    let spec = IcebergSinkSpec::parse(&params.spec, Some(&params.access))?;
+    IcebergTarget::new(params, spec.settings, spec.declared)
 }
 
 pub(crate) struct IcebergWriter {

@@ -3,6 +3,7 @@
 //! The first shard reads, with a task for each open file, so that no delete overtakes its row.
 
 use super::options::table_settings;
+use super::position::{self, NextSnapshot, POSITION, ReadPosition, SPLIT, stopped};
 use super::query::{IcebergQuery, converter};
 use crate::access::AccessPolicy;
 use crate::options::OptionReader;
@@ -12,8 +13,8 @@ use arrow::datatypes::TimeUnit;
 use async_trait::async_trait;
 use eddyline_env::{clock, spawn};
 use eddyline_iceberg::{
-    ChangePlanner, FileSelection, IcebergTable, IcebergType, NestedField, TableLineage,
-    TableScanner, TableSettings, TableSnapshot,
+    ChangePlanner, FileSelection, IcebergTable, IcebergType, NestedField, SnapshotChanges,
+    TableScanner, TableSettings,
 };
 use eddyline_protocol::RowAction;
 use eddyline_protocol::catalog::schema_of;
@@ -21,17 +22,14 @@ use eddyline_protocol::{ColumnDef, ConnectorSpec};
 use eddyline_types::chunk::slice_bytes;
 use eddyline_types::{Error, Result, SqlState, sql_types};
 use futures::TryStreamExt;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 
-/// Its offset is the sequence number of the last snapshot that was read whole.
-const SPLIT: &str = "snapshot";
-/// Notes with the JSON of a [`ReadPosition`], and of the table's UUID and the fields that are read.
-const POSITION: &str = "-position";
+/// The note with the JSON of the table's UUID and the fields that are read.
 const BINDING: &str = "-table";
 const MIN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -94,24 +92,12 @@ fn check_key(column: &ColumnDef, field: &NestedField) -> Result<()> {
         .with_hint("Leave out the PRIMARY KEY, or use the column's inferred type."))
 }
 
-#[derive(Clone, Default, Serialize, Deserialize)]
-struct ReadPosition {
-    /// ID and sequence number of the last snapshot that was read whole.
-    read: Option<(i64, i64)>,
-    /// The snapshot whose changes are read in part.
-    reading: Option<i64>,
-    /// Its selections before this one are complete.
-    complete: usize,
-    /// The rows that were read of later ones.
-    partial: BTreeMap<usize, u64>,
-}
-
-fn stopped(why: impl std::fmt::Display) -> Error {
-    Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, format!("the source has stopped: {why}"))
-        .with_hint(
-            "CREATE OR REPLACE SOURCE takes up changed columns. Otherwise, create the views or \
-             the table that read it again.",
-        )
+/// The owner of a table deletes the files of expired snapshots.
+fn explain_missing(error: Error) -> Error {
+    if error.sqlstate() != SqlState::UNDEFINED_OBJECT {
+        return error;
+    }
+    stopped(format_args!("a snapshot expired before its changes were read, or is damaged: {error}"))
 }
 
 struct SnapshotFollower {
@@ -119,6 +105,8 @@ struct SnapshotFollower {
     options: IcebergSourceSpec,
     /// As of the last batch that was sent.
     offsets: Offsets,
+    /// Changes of the list of files, which go with the next position.
+    unsent_files: Offsets,
     planner: ChangePlanner,
     memory_bytes: usize,
     max_rows: watch::Receiver<usize>,
@@ -179,21 +167,23 @@ impl SnapshotFollower {
 
     async fn follow(&mut self) -> Result<std::convert::Infallible> {
         let mut table = IcebergTable::open(self.options.settings.clone(), None).await?;
+        self.unsent_files.clear();
+        self.planner.restore(position::stored_files(&self.offsets))?;
         // After a restart, the catalog shows the split only once a batch has named it.
         let mut is_shown = false;
         loop {
             let fields = self.bind(&table).await?;
-            while let Some(snapshot) = self.next_snapshot(&table).await? {
-                self.read_snapshot(&table, snapshot, &fields).await?;
+            loop {
+                let mut position: ReadPosition = self.note(POSITION)?.unwrap_or_default();
+                let next =
+                    position.next_snapshot(&table, &mut self.planner, &mut self.unsent_files);
+                let Some(snapshot) = next.await? else { break };
+                let read = self.read_snapshot(&table, &snapshot, position, &fields).await;
+                read.map_err(explain_missing)?;
             }
-            self.planner.remember_current(&table).await?;
-            let offsets = self
-                .offsets
-                .get(SPLIT)
-                .filter(|_| !is_shown)
-                .map(|offset| (SPLIT.to_owned(), offset.clone()))
-                .into_iter()
-                .collect();
+            let mut offsets = std::mem::take(&mut self.unsent_files);
+            let shown = self.offsets.get(SPLIT).filter(|_| !is_shown);
+            offsets.extend(shown.map(|offset| (SPLIT.to_owned(), offset.clone())));
             is_shown = true;
             self.send(SourceBatch { is_caught_up: true, offsets, ..self.empty() }).await;
             clock::sleep(self.options.poll_interval).await;
@@ -237,55 +227,22 @@ impl SnapshotFollower {
         Ok(fields)
     }
 
-    async fn next_snapshot<'a>(
-        &mut self,
-        table: &'a IcebergTable,
-    ) -> Result<Option<&'a TableSnapshot>> {
-        let (metadata, position) =
-            (&table.metadata, self.note::<ReadPosition>(POSITION)?.unwrap_or_default());
-        let expired = |id| {
-            stopped(format_args!(
-                "snapshot {id} of the Iceberg table expired before its changes were read"
-            ))
-        };
-        let next = match position
-            .read
-            .map(|(id, sequence_number)| (id, metadata.lineage(id, sequence_number)))
-        {
-            None => metadata.current(),
-            Some((_, TableLineage::Descends(later))) => later.first().copied(),
-            Some((id, TableLineage::Expired))
-                if metadata.snapshot(id).is_some() || position.reading.is_some() =>
-            {
-                metadata.current()
-            }
-            Some((id, TableLineage::Expired)) => {
-                Some(self.planner.child_of(table, id).await?.ok_or_else(|| expired(id))?)
-            }
-            Some((id, TableLineage::Diverged)) => {
-                return Err(stopped(format_args!(
-                    "the Iceberg table was rolled back or replaced, and no longer follows \
-                     snapshot {id}"
-                )));
-            }
-        };
-        position
-            .reading
-            .map_or(Ok(next), |id| metadata.snapshot(id).map(Some).ok_or_else(|| expired(id)))
+    /// A position, with the list of files that it refers to.
+    fn offsets_at(&mut self, position: &ReadPosition) -> Offsets {
+        let mut offsets = std::mem::take(&mut self.unsent_files);
+        offsets.extend(position.offsets());
+        offsets
     }
 
     async fn read_snapshot(
         &mut self,
         table: &IcebergTable,
-        snapshot: &TableSnapshot,
+        snapshot: &NextSnapshot,
+        mut position: ReadPosition,
         fields: &[NestedField],
     ) -> Result<()> {
-        let mut position = ReadPosition {
-            reading: Some(snapshot.snapshot_id),
-            ..self.note(POSITION)?.unwrap_or_default()
-        };
         let unread_since_ms =
-            Some(position.read.map_or_else(clock::unix_millis, |_| snapshot.timestamp_ms));
+            Some(position.read.map_or_else(clock::unix_millis, |_| snapshot.planned.timestamp_ms));
         if !self.is_stalled && self.held.is_empty() {
             self.send(
                 SourceBatch { unread_since_ms, holds_watermark: true, ..self.empty() }
@@ -293,14 +250,14 @@ impl SnapshotFollower {
             )
             .await;
         }
-        let changes = self
-            .planner
-            .plan(table, position.read.map(|(id, _)| id), snapshot, fields, &self.spec.key)
-            .await?;
+        let mut changes = SnapshotChanges::default();
+        if snapshot.planned.changes_rows {
+            changes = self.planner.plan(table, snapshot.generation, fields, &self.spec.key).await?;
+        }
         if !changes.removed.is_empty() && !self.spec.retracts() {
             return Err(stopped(format_args!(
                 "snapshot {} deletes rows, but the source is append-only or has a watermark",
-                snapshot.snapshot_id
+                snapshot.id
             )));
         }
         if self.held.is_empty() {
@@ -308,10 +265,7 @@ impl SnapshotFollower {
         }
         // PyIceberg commits an overwrite as two snapshots, a delete and an append.
         let joins_next = !changes.removed.is_empty()
-            && table
-                .metadata
-                .current()
-                .is_some_and(|last| last.snapshot_id != snapshot.snapshot_id);
+            && table.metadata.current().is_some_and(|last| last.snapshot_id != snapshot.id);
         let ends = Offsets::from_iter(
             table
                 .metadata
@@ -332,11 +286,8 @@ impl SnapshotFollower {
             )
             .await?;
         }
-        let done = ReadPosition {
-            read: Some((snapshot.snapshot_id, snapshot.sequence_number)),
-            ..ReadPosition::default()
-        };
-        let end = SourceBatch { offsets: done.offsets(), holds_watermark: false, ..template };
+        let offsets = self.offsets_at(&ReadPosition::after(snapshot));
+        let end = SourceBatch { offsets, holds_watermark: false, ..template };
         if joins_next && self.room > 0 {
             self.held.push(end)
         } else {
@@ -395,7 +346,7 @@ impl SnapshotFollower {
                     rows,
                     weights,
                     errors: errors.collect(),
-                    offsets: position.offsets(),
+                    offsets: self.offsets_at(position),
                     ..template.clone()
                 };
                 if self.room > 0 {
@@ -407,28 +358,6 @@ impl SnapshotFollower {
             }
         }
         Ok(())
-    }
-}
-
-impl ReadPosition {
-    fn advance(&mut self, selection: usize, rows: usize, length: impl Fn(usize) -> Option<u64>) {
-        *self.partial.entry(selection).or_default() += rows as u64;
-        while self
-            .partial
-            .get(&self.complete)
-            .is_some_and(|read| Some(*read) == length(self.complete))
-        {
-            self.partial.remove(&self.complete);
-            self.complete += 1;
-        }
-    }
-
-    fn offsets(&self) -> Offsets {
-        [
-            (SPLIT.to_owned(), self.read.map_or(0, |(_, number)| number).to_string()),
-            (POSITION.to_owned(), json!(self).to_string()),
-        ]
-        .into()
     }
 }
 
@@ -448,6 +377,7 @@ impl IcebergReader {
             spec: spec.clone(),
             options: IcebergSourceSpec::parse(spec, Some(&start.access))?,
             offsets: start.offsets,
+            unsent_files: Offsets::new(),
             planner: ChangePlanner::new(start.resources.spill_folder, memory_bytes),
             memory_bytes,
             max_rows: max_rows.subscribe(),
@@ -485,20 +415,5 @@ impl SourceReader for IcebergReader {
             .await
             .ok_or_else(|| Error::internal("the reader of an Iceberg table has ended"))?;
         Ok(Some(SourceBatch { share: Some(self.share), ..batch }))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn a_position_of_format_1_is_continued() {
-        let mut position: super::ReadPosition =
-            serde_json::from_str(include_str!("../../../../tests/upgrade/iceberg/source.json"))
-                .unwrap();
-        position.advance(1, 20, |_| Some(30));
-        assert_eq!(
-            (position.read, position.reading, position.complete),
-            (Some((9_007_199_254_740_993, 4)), Some(77), 3)
-        );
     }
 }

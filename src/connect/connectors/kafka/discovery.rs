@@ -8,6 +8,7 @@
 use super::client::Consumer;
 use super::metadata::{AclOperation, TopicMetadata};
 use super::partitions::{SavedOffset, StartOffset, TIMEOUT, start_offsets};
+use super::tombstones::DEFAULT_RETENTION_MS;
 use super::topics::{PartitionKey, TopicNumbers};
 use super::{KafkaSpec, StartupMode};
 use crate::is_split_of;
@@ -32,6 +33,8 @@ pub(super) struct DiscoveryRequest {
     pub start: StartupMode,
     /// The IDs that topics have had since `consumer` was created.
     pub topic_ids: BTreeMap<String, u128>,
+    /// The topics whose settings the reader has.
+    pub described: BTreeSet<String>,
     /// A fetch was denied.
     pub checks_acls: bool,
 }
@@ -53,10 +56,37 @@ pub(super) struct DiscoveredPartitions {
     /// The consumer's [metadata responses](super::client::KafkaClientContext::metadata_events) that
     /// the IDs cover.
     pub metadata_events: u64,
+    /// See [`TombstoneWatch::retentions`](super::tombstones::TombstoneWatch::retentions).
+    pub tombstone_retentions: Vec<(String, Option<u64>)>,
 }
 
 impl DiscoveryRequest {
     pub async fn run(self) -> Result<Discovery> {
+        let (spec, described) = (self.spec.clone(), self.described.clone());
+        let mut discovery = self.ask_polling().await?;
+        if let (Discovery::Partitions(found), true) = (&mut discovery, spec.has_deletes) {
+            let topics = found.all.keys().filter(|topic| !described.contains(*topic)).cloned();
+            // Reading does not wait for brokers that keep their settings to themselves.
+            let topics = Vec::from_iter(topics);
+            let settings = spec.connection.topic_settings(topics.clone()).await;
+            let unknown = || topics.into_iter().map(|topic| (topic, Default::default())).collect();
+            let retentions =
+                settings.unwrap_or_else(|_| unknown()).into_iter().map(|(topic, of)| {
+                    (
+                        topic,
+                        if of.is_known() {
+                            of.tombstone_retention()
+                        } else {
+                            Some(DEFAULT_RETENTION_MS)
+                        },
+                    )
+                });
+            found.tombstone_retentions = retentions.collect();
+        }
+        Ok(discovery)
+    }
+
+    async fn ask_polling(self) -> Result<Discovery> {
         let client = self.metadata_client.clone();
         // The client reports the reasons for its errors only while it is polled.
         let polling = async {
@@ -108,8 +138,14 @@ impl DiscoveryRequest {
             found.extend(starts.into_iter().map(|start| (topic.clone(), start)));
         }
         let all = metadata.partitions;
-        let partitions =
-            DiscoveredPartitions { all, found, topic_ids, leaderless, metadata_events };
+        let partitions = DiscoveredPartitions {
+            all,
+            found,
+            topic_ids,
+            leaderless,
+            metadata_events,
+            tombstone_retentions: Vec::new(),
+        };
         Ok(Discovery::Partitions(partitions))
     }
 

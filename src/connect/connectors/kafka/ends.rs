@@ -22,7 +22,9 @@ pub(super) struct PartitionEnd {
 #[derive(Clone, Debug, Default)]
 pub(super) struct PartitionEnds {
     /// By topic and partition.
-    pub ends: BTreeMap<(String, i32), PartitionEnd>,
+    pub ends: BTreeMap<String, BTreeMap<i32, PartitionEnd>>,
+    /// When they were reported, in Unix milliseconds.
+    pub reported_ms: u64,
     /// The broker of each partition that is not connected, and in how many reports in a row.
     disconnected: BTreeMap<(String, i32), (i32, u32)>,
 }
@@ -37,6 +39,7 @@ impl PartitionEnd {
 
 impl PartitionEnds {
     pub fn update(&mut self, statistics: &Statistics, now_ms: u64) {
+        self.reported_ms = now_ms;
         let before = std::mem::take(&mut self.disconnected);
         let is_down = |id: i32| {
             let mut brokers = statistics.brokers.values().filter(|broker| broker.nodeid == id);
@@ -47,10 +50,15 @@ impl PartitionEnds {
                 let key = (topic.topic.clone(), of.partition);
                 if of.desired && is_down(of.broker) {
                     let reports = before.get(&key).map_or(0, |(_, reports)| *reports);
-                    self.disconnected.insert(key.clone(), (of.broker, reports.saturating_add(1)));
+                    self.disconnected.insert(key, (of.broker, reports.saturating_add(1)));
                 }
                 if of.ls_offset >= 0 {
-                    self.ends.entry(key).or_default().update(of.ls_offset, of.hi_offset, now_ms);
+                    let ends = self.ends.entry(topic.topic.clone()).or_default();
+                    ends.entry(of.partition).or_default().update(
+                        of.ls_offset,
+                        of.hi_offset,
+                        now_ms,
+                    );
                 }
             }
         }

@@ -1,6 +1,7 @@
 //! A Kafka message as the decoder sees it.
 
 use crate::messages::rows::{BrokerMessage, MessageMetadata, bytes_datum, time_datum};
+use crate::messages::schema_guids::SCHEMA_HEADERS;
 use eddyline_formats::Datum;
 use rdkafka::Message;
 use rdkafka::message::Headers;
@@ -30,6 +31,14 @@ impl<M: Message> BrokerMessage for KafkaMessage<'_, M> {
                     .find_map(|header| header.value)
             })),
         }
+    }
+
+    fn schema_headers(&self) -> [Option<&[u8]>; 2] {
+        SCHEMA_HEADERS.map(|name| {
+            let headers = self.0.headers()?;
+            let all = (0..headers.count()).filter_map(|at| headers.try_get(at));
+            all.rev().find(|header| header.key == name)?.value
+        })
     }
 
     fn position(&self) -> serde_json::Value {

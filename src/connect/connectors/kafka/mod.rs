@@ -5,7 +5,8 @@
 //!
 //! Reading order: this file and `connection` (options), [`client`] (librdkafka), `tokens` (OAuth
 //! and IAM), `metadata`, `topics`, `fingerprints` (log identity), [`partitions`] (start offsets),
-//! `discovery`, `ends` (lag), [`reader`], [`sink`], `sink_check`.
+//! `discovery`, `ends` and `lag`, `tombstones`, [`reader`], [`sink`], `sink_check`, `settings` (guarantees),
+//! `target` (VERIFY SINK).
 
 mod client;
 mod connection;
@@ -13,18 +14,25 @@ mod describe_unsafe;
 mod discovery;
 mod ends;
 mod fingerprints;
+mod lag;
 mod message;
 mod metadata;
 mod partitions;
 mod reader;
 mod send_window;
+mod settings;
 mod sink;
 mod sink_check;
+mod target;
 mod token_unsafe;
 mod tokens;
+mod tombstones;
 mod topics;
 
+pub use settings::topic_that_expires_keys;
+
 use super::entry::{Connector, EMPTY_CONNECTOR, SOURCE, SinkConnector, SourceConnector};
+use crate::guarantee::Inspection;
 use connection::KafkaConnection;
 use metadata::AclOperation;
 use reader::KafkaReader;
@@ -86,6 +94,8 @@ pub(crate) struct KafkaSpec {
     columns: MessageColumns,
     /// The consumer group that offsets are committed to, for monitoring.
     group: Option<String>,
+    /// Messages can delete rows.
+    has_deletes: bool,
     connection: KafkaConnection,
 }
 
@@ -104,7 +114,8 @@ impl KafkaSpec {
         }
         let columns = MessageColumns::parse(spec, &mut options, &["subject"])?;
         options.finish("connector \"kafka\"")?;
-        let spec = KafkaSpec { topics, start, columns, group, connection };
+        let has_deletes = matches!(spec.format.as_str(), "upsert" | "debezium");
+        let spec = KafkaSpec { topics, start, columns, group, has_deletes, connection };
         // librdkafka validates values and their combinations.
         client::settings(&spec.connection, &client::CONSUMER)?;
         Ok(spec)
@@ -184,5 +195,18 @@ pub(super) const CONNECTOR: Connector = Connector {
     }),
     alterable: &["properties.", "aws."],
     ignored: |options, is_sink| options.kafka(is_sink),
+    delivery: settings::delivery,
+    inspect_source: Some(Inspection {
+        run: |peer| Box::pin(settings::inspect_source(peer)),
+        repeats: false,
+    }),
+    inspect_sink: Some(Inspection {
+        run: |peer| Box::pin(settings::inspect_sink(peer)),
+        repeats: false,
+    }),
+    set_up_options: &["topic.create"],
+    open_target: Some(|params| {
+        Box::pin(async { Ok(Box::new(target::KafkaTarget::open(params).await?) as _) })
+    }),
     ..EMPTY_CONNECTOR
 };

@@ -6,10 +6,11 @@
 
 use super::client::{Consumer, consumer, metadata_client};
 use super::discovery::{DiscoveredPartitions, Discovery, DiscoveryRequest};
-use super::ends::{PartitionEnd, PartitionEnds};
+use super::ends::PartitionEnds;
 use super::fingerprints::{self, LogFingerprint, MessageFingerprint};
 use super::message::{KafkaMessage, position};
 use super::partitions::{SavedOffset, StartOffset};
+use super::tombstones::TombstoneWatch;
 use super::topics::{PartitionKey, TopicNumbers, TopicSelection};
 use super::{KafkaSpec, StartupMode};
 use crate::common::shared_reader::BoundedReader;
@@ -53,27 +54,28 @@ enum Awaited {
 
 /// One shard's Kafka consumer and its offsets.
 pub(crate) struct KafkaReader {
-    spec: Arc<KafkaSpec>,
+    pub(super) spec: Arc<KafkaSpec>,
     index: u32,
     count: u32,
-    topics: TopicNumbers,
-    rows: MessageRows,
-    consumer: Option<Arc<Consumer>>,
+    pub(super) topics: TopicNumbers,
+    pub(super) rows: MessageRows,
+    pub(super) consumer: Option<Arc<Consumer>>,
     metadata_client: Option<Arc<Consumer>>,
     /// The IDs that topics have had since `consumer` was created.
     topic_ids: BTreeMap<String, u128>,
     /// See [`DiscoveredPartitions::metadata_events`].
     checked_events: u64,
+    pub(super) tombstones: TombstoneWatch,
     /// The last fetch was denied.
     was_denied: bool,
     /// The next offset of each partition.
-    positions: BTreeMap<PartitionKey, SavedOffset>,
+    pub(super) positions: BTreeMap<PartitionKey, SavedOffset>,
     /// The assigned partitions, with their last emitted offsets.
-    assigned: BTreeMap<PartitionKey, i64>,
-    changed: Offsets,
+    pub(super) assigned: BTreeMap<PartitionKey, i64>,
+    pub(super) changed: Offsets,
     discovery: InFlightRequest<Result<Discovery>>,
     is_discovering: bool,
-    has_discovered: bool,
+    pub(super) has_discovered: bool,
     discover_at: Instant,
     /// The source has run before: a partition without an offset is new and is read from its
     /// beginning.
@@ -86,26 +88,26 @@ pub(crate) struct KafkaReader {
     /// See [`DiscoveredPartitions::leaderless`].
     leaderless: Option<String>,
     /// The consumer's, as of the last batch or idle period.
-    ends: Arc<PartitionEnds>,
+    pub(super) ends: Arc<PartitionEnds>,
     /// The end offsets and outage reported in the last batch.
-    reported: (Offsets, Option<String>),
+    pub(super) reported: (Offsets, Option<String>),
     /// For a source with a watermark: the partitions of the buffered rows.
     runs: Option<Vec<(PartitionKey, usize)>>,
     /// Rows since the client's queue was last empty; `None` if it was just drained.
-    undrained: Option<usize>,
+    pub(super) undrained: Option<usize>,
     /// The end offsets when the partitions were assigned.
-    first_ends: BTreeMap<PartitionKey, i64>,
+    pub(super) first_ends: BTreeMap<PartitionKey, i64>,
     /// See [`SourceBatch::share`].
     share: Option<f64>,
     /// As reported in the last batch.
-    was_caught_up: bool,
+    pub(super) was_caught_up: bool,
     had_unread: bool,
     /// When nothing was unread, in Unix milliseconds. It bounds the lag if producers set old
     /// timestamps.
-    drained_ms: u64,
+    pub(super) drained_ms: u64,
     /// Since when something has been unread. It is the lag if timestamps are missing or in the
     /// future.
-    behind_since_ms: Option<u64>,
+    pub(super) behind_since_ms: Option<u64>,
 }
 
 impl KafkaReader {
@@ -116,7 +118,7 @@ impl KafkaReader {
         has_begun: bool,
     ) -> Result<Self> {
         let spec = Arc::new(KafkaSpec::parse(source)?);
-        let mut positions = BTreeMap::new();
+        let (mut positions, mut tombstones) = (BTreeMap::new(), TombstoneWatch::default());
         let mut topics = TopicNumbers::new(&spec.topics);
         for (split, offset) in start.offsets.iter().filter(|(split, _)| !is_note(split)) {
             let bad = || {
@@ -132,10 +134,14 @@ impl KafkaReader {
                      offsets do not apply",
                 ));
             }
-            positions.insert(
+            let fingerprints = LogFingerprint::read(&start.offsets, split);
+            tombstones.restore(
                 partition,
-                SavedOffset { offset, fingerprints: LogFingerprint::read(&start.offsets, split) },
+                split,
+                &start.offsets,
+                fingerprints.last.map(|last| last.1),
             );
+            positions.insert(partition, SavedOffset { offset, fingerprints });
         }
         Ok(KafkaReader {
             rows: MessageRows::new(source, &spec.columns, &start.defaults)?,
@@ -147,6 +153,7 @@ impl KafkaReader {
             metadata_client: None,
             topic_ids: BTreeMap::new(),
             checked_events: 0,
+            tombstones,
             was_denied: false,
             positions,
             assigned: BTreeMap::new(),
@@ -198,6 +205,7 @@ impl KafkaReader {
             assigned: self.assigned.keys().copied().collect(),
             start: if self.has_begun { StartupMode::Earliest } else { self.spec.start.clone() },
             topic_ids: self.topic_ids.clone(),
+            described: self.tombstones.retentions.keys().cloned().collect(),
             checks_acls: self.was_denied,
         };
         self.is_discovering = true;
@@ -240,8 +248,15 @@ impl KafkaReader {
     /// Assigns discovered partitions. Their offsets are emitted in a batch, so that a restart does
     /// not choose them again.
     fn assign_partitions(&mut self, partitions: DiscoveredPartitions) -> Result<()> {
-        let DiscoveredPartitions { all, found, topic_ids, leaderless, metadata_events } =
-            partitions;
+        let DiscoveredPartitions {
+            all,
+            found,
+            topic_ids,
+            leaderless,
+            metadata_events,
+            tombstone_retentions,
+        } = partitions;
+        self.tombstones.retentions.extend(tombstone_retentions);
         (self.leaderless, self.checked_events, self.was_denied) =
             (leaderless, metadata_events, false);
         self.adopt_topic_ids(topic_ids);
@@ -307,6 +322,7 @@ impl KafkaReader {
         // Keep the progress so far, wherever reading resumes.
         self.note_progress();
         self.held = None;
+        self.tombstones.retentions.clear();
         let mut list = TopicPartitionList::new();
         for partition in std::mem::take(&mut self.assigned).into_keys() {
             list.add_partition(self.topics.topic(&partition), partition.1);
@@ -404,6 +420,10 @@ impl KafkaReader {
                     break;
                 }
                 Ok((key, message)) => {
+                    if self.spec.has_deletes {
+                        let last = newest.as_ref().filter(|_| run == Some(key));
+                        self.check_hole_before(key, last.map(|of| of.offset() + 1), &message);
+                    }
                     let taken = self.take(&message);
                     if let MessageOutcome::NeedsSchema(id) = taken {
                         self.held = Some((message.detach(), Awaited::Schema(id)));
@@ -440,13 +460,25 @@ impl KafkaReader {
         self.reset_assignment()
     }
 
+    /// `expected` overrides the partition's position, which only the ends of a run advance.
+    fn check_hole_before(
+        &mut self,
+        key: PartitionKey,
+        expected: Option<i64>,
+        message: &impl Message,
+    ) {
+        if let Some(expected) = expected.or_else(|| Some(self.positions.get(&key)?.offset)) {
+            self.check_hole(key, expected, message.offset());
+        }
+    }
+
     /// Whether the consumer may have moved on to a recreated topic.
     fn may_have_other_id(&self, consumer: &Consumer) -> bool {
         !self.topic_ids.is_empty() && consumer.context().metadata_events() != self.checked_events
     }
 
     /// Why some partition cannot be read.
-    fn stall(&self) -> Option<String> {
+    pub(super) fn stall(&self) -> Option<String> {
         self.outage.clone().or_else(|| self.leaderless.clone()).or_else(|| self.ends.unreachable())
     }
 
@@ -475,6 +507,8 @@ impl KafkaReader {
 
     fn take_held(&mut self) {
         let Some((message, _)) = self.held.take() else { return };
+        let key = self.topics.of_message(&message);
+        self.check_hole_before(key, None, &message);
         match self.take(&message) {
             MessageOutcome::NeedsSchema(id) => self.held = Some((message, Awaited::Schema(id))),
             MessageOutcome::Done | MessageOutcome::Last => self.pass(&message),
@@ -494,7 +528,10 @@ impl KafkaReader {
                 let end = end.stable.min(self.bound.get(&partition).copied().unwrap_or(i64::MAX));
                 // Only up to the end offset: a position from before a reassignment may be stale.
                 if offset == end || self.bound.get(&partition) == Some(&end) && offset > end {
-                    saved.offset = saved.offset.max(end);
+                    let expected = saved.offset;
+                    saved.offset = expected.max(end);
+                    // The last offset is a marker.
+                    self.check_hole(partition, expected, end - 1);
                 }
             }
         }
@@ -511,77 +548,6 @@ impl KafkaReader {
                 saved.fingerprints.write(&self.topics.split(partition), &mut self.changed);
             }
         }
-    }
-
-    fn end(&self, partition: &PartitionKey) -> Option<PartitionEnd> {
-        self.ends.ends.get(&(self.topics.topic(partition).to_owned(), partition.1)).copied()
-    }
-
-    fn refresh_ends(&mut self) {
-        self.ends = self.consumer.as_ref().map(|of| of.context().ends()).unwrap_or_default();
-    }
-
-    fn high_watermarks(&self) -> Offsets {
-        let ends = self.ends.ends.iter();
-        ends.map(|((topic, of), end)| (self.spec.topics.split(topic, *of), end.high.to_string()))
-            .collect()
-    }
-
-    /// The oldest open transaction that the reader has reached: since when it is known, its
-    /// partition, and its first offset.
-    fn blocking_transaction(&self) -> Option<(u64, PartitionKey, i64)> {
-        let blocking = self.assigned.keys().filter_map(|partition| {
-            let (end, offset) = (self.end(partition)?, self.positions.get(partition)?.offset);
-            // The offset before it may be a transaction marker.
-            let is_reached = (offset..=offset + 1).contains(&end.stable);
-            Some((end.open_since_ms.filter(|_| is_reached)?, *partition, end.stable))
-        });
-        blocking.min()
-    }
-
-    fn is_caught_up(&self) -> bool {
-        let has_reached = |(partition, end): (&PartitionKey, &i64)| {
-            self.positions.get(partition).is_some_and(|saved| saved.offset >= *end)
-        };
-        self.was_caught_up || self.has_discovered && self.first_ends.iter().all(has_reached)
-    }
-
-    /// See [`SourceBatch::unread_since_ms`]. The last message read from a partition stands for the
-    /// next one.
-    fn unread_since(&mut self) -> Option<u64> {
-        const MAX_CLOCK_SKEW_MS: u64 = 1000;
-        let now = clock::unix_millis();
-        let behind_since = self.behind_since_ms.unwrap_or(now);
-        let is_plausible = |time: &u64| (1..now + MAX_CLOCK_SKEW_MS).contains(time);
-        let time = |saved: &SavedOffset| {
-            Some(
-                u64::try_from(saved.fingerprints.last?.1)
-                    .ok()
-                    .filter(is_plausible)
-                    .unwrap_or(behind_since),
-            )
-        };
-        // The last offset may be a transaction marker.
-        let is_behind = |(partition, saved): &(&PartitionKey, &SavedOffset)| {
-            self.end(partition).is_some_and(|end| saved.offset + 1 < end.stable)
-        };
-        let own =
-            self.positions.iter().filter(|(partition, _)| self.assigned.contains_key(partition));
-        let behind = own
-            .clone()
-            .filter(is_behind)
-            .map(|(_, saved)| time(saved).unwrap_or(behind_since))
-            .chain(self.blocking_transaction().map(|(since, ..)| since))
-            .min();
-        // End offsets are a few seconds old, but the client's queue shows a burst at once.
-        let queued =
-            || own.filter_map(|(_, saved)| time(saved)).max().filter(|_| self.undrained > Some(1));
-        let since = behind.or_else(queued);
-        self.behind_since_ms = since.map(|_| behind_since);
-        if since.is_none() && self.was_caught_up && self.reported.1.is_none() {
-            self.drained_ms = now;
-        }
-        since.map(|since| since.max(self.drained_ms).min(now))
     }
 
     fn emit(&mut self) -> Result<Option<SourceBatch>> {

@@ -203,7 +203,7 @@ impl KafkaWriter {
         spec.connection.check_token().await?;
         let encoder = spec.format.encoder(&spec.topic, &opening.key, &opening.name).await?;
         let topic = spec.topic_settings().await;
-        let topic_limit = topic.max_message_bytes;
+        let topic_limit = topic.get("max.message.bytes");
         let limit = spec.max_message_bytes.or(topic_limit);
         blocking(move || {
             // The name is the transactional ID, and the consumer group whose offset is our
@@ -224,7 +224,7 @@ impl KafkaWriter {
                     .settings
                     .get(QUEUE_SETTING)
                     .and_then(|kib| kib.parse().ok()),
-                is_compacted: topic.is_compacted,
+                is_compacted: topic.is_compacted(),
                 window: spec.send_window().into(),
                 unacknowledged: Mutex::default(),
                 is_abandoned: AtomicBool::new(false),

@@ -1,22 +1,20 @@
 //! Checks what a sink needs of the brokers, at CREATE and after a failure.
 
 use super::client::{
-    KafkaClientContext, consumer_settings, create, metadata_client, settings,
-    wait_for_persistent_error,
+    KafkaClientContext, consumer_settings, create, metadata_client, wait_for_persistent_error,
 };
 use super::metadata::{AclOperation, TopicMetadata, missing_acl};
+use super::settings::ResourceSettings;
 use super::sink::{KafkaSinkSpec, blocking, init_transactions};
 use super::{CONNECT_TIMEOUT, partitions};
 use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, Result, SqlState};
-use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, ResourceSpecifier, TopicReplication};
+use rdkafka::admin::{AdminOptions, NewTopic, ResourceSpecifier, TopicReplication};
 use rdkafka::client::Client;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::producer::Producer as _;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// The transactional ID and consumer group of a check. Those of sinks start alike, so one prefixed
@@ -29,33 +27,9 @@ const REPLICA_SETTINGS: [&str; 2] =
 /// Kafka's default for them.
 const DEFAULT_REPLICAS: usize = 3;
 
-/// The settings of a topic that matter to a sink, if the brokers tell them.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct TopicSettings {
-    pub max_message_bytes: Option<usize>,
-    pub is_compacted: bool,
-}
-
 impl KafkaSinkSpec {
-    fn admin(&self) -> Result<Arc<AdminClient<KafkaClientContext>>> {
-        create(&self.connection, &settings(&self.connection, &[])?)
-    }
-
-    /// `None` if the brokers do not tell.
-    async fn settings_of(&self, of: ResourceSpecifier<'_>) -> Option<BTreeMap<String, String>> {
-        let admin = self.admin().ok()?;
-        let options = AdminOptions::new().request_timeout(Some(CONNECT_TIMEOUT));
-        let described = admin.describe_configs([&of], &options).await.ok()?.pop()?.ok()?;
-        Some(described.entries.into_iter().filter_map(|of| Some((of.name, of.value?))).collect())
-    }
-
-    pub(super) async fn topic_settings(&self) -> TopicSettings {
-        let all = self.settings_of(ResourceSpecifier::Topic(&self.topic)).await.unwrap_or_default();
-        let mut policies = all.get("cleanup.policy").into_iter().flat_map(|list| list.split(','));
-        TopicSettings {
-            max_message_bytes: all.get("max.message.bytes").and_then(|bytes| bytes.parse().ok()),
-            is_compacted: policies.any(|policy| policy.trim() == "compact"),
-        }
+    pub(super) async fn topic_settings(&self) -> ResourceSettings {
+        self.connection.settings_of(ResourceSpecifier::Topic(&self.topic)).await
     }
 
     /// Checks that the topic exists and that its ACLs suffice. Blocks.
@@ -131,9 +105,9 @@ impl KafkaSinkSpec {
     /// A hint if there are too few brokers for transactions, and whether that is certain.
     async fn missing_replicas(&self, brokers: &[i32]) -> Option<(String, bool)> {
         let count = brokers.len();
-        let all = self.settings_of(ResourceSpecifier::Broker(*brokers.first()?)).await;
+        let all = self.connection.settings_of(ResourceSpecifier::Broker(*brokers.first()?)).await;
         let (name, replicas) = REPLICA_SETTINGS.into_iter().find_map(|name| {
-            let value = all.as_ref().and_then(|all| all.get(name)?.parse::<usize>().ok());
+            let value = all.get::<usize>(name);
             (value.unwrap_or(DEFAULT_REPLICAS) > count).then_some((name, value))
         })?;
         let value = replicas.map_or(format!("{DEFAULT_REPLICAS} by default"), |n| n.to_string());
@@ -166,7 +140,7 @@ impl KafkaSinkSpec {
                 format!("topic \"{}\" cannot be created: {why}", self.topic),
             )
         };
-        let admin = self.admin()?;
+        let admin = self.connection.admin()?;
         let topic = NewTopic::new(&self.topic, partitions, TopicReplication::Fixed(copies));
         let options = AdminOptions::new().request_timeout(Some(self.timeout()));
         let answers =
@@ -207,6 +181,6 @@ pub(super) async fn check_sink_connection(sink: ConnectorSpec) -> Result<Vec<Str
     let has_key = !matches!(sink.format.as_str(), "" | "plain")
         || !sink.key.is_empty()
         || options.any(|options| options.contains_key("primary_key"));
-    let lacks_key = !has_key && spec.topic_settings().await.is_compacted;
+    let lacks_key = !has_key && spec.topic_settings().await.is_compacted();
     Ok(Vec::from_iter(lacks_key.then(|| crate::with_hint(&spec.needs_key()))))
 }

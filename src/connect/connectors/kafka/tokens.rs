@@ -8,33 +8,25 @@
 use super::client::KafkaClientContext;
 use crate::network::aws::{AwsIdentity, msk_token};
 use crate::network::expiring::{CredentialCache, ExpiringCredential};
-use crate::network::service_client::{HTTP_SCHEMES, ServiceClient};
+use crate::network::oauth::ClientCredentials;
+use crate::network::service_client::HTTP_SCHEMES;
 use crate::network::tls::TlsCertificates;
 use crate::options::{self, OptionReader, invalid};
 use eddyline_env::{clock, spawn};
 use eddyline_types::{Error, Result};
 use rdkafka::client::Client;
-use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Weak;
 use std::time::Duration;
 
 const MSK_IAM: &str = "AWS_MSK_IAM";
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// For a token whose lifetime is not stated, and at most.
-const DEFAULT_LIFETIME_MS: u64 = 300_000;
-const MAX_LIFETIME_MS: u64 = 86_400_000;
 
 static TOKENS: CredentialCache<String> = CredentialCache::new();
 
-/// The client credentials grant of RFC 6749.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct OAuthClient {
-    url: reqwest::Url,
-    certificates: TlsCertificates,
-    id: String,
-    secret: String,
-    scope: Option<String>,
+    credentials: ClientCredentials,
     /// Names and values of SASL extensions, in turn.
     extensions: Vec<String>,
 }
@@ -72,7 +64,7 @@ impl OAuthClient {
                 .map(str::to_owned)
         });
         let endpoint = name("token.endpoint.url");
-        Ok(OAuthClient {
+        let credentials = ClientCredentials {
             url: options::url(
                 &endpoint,
                 options.required(&endpoint, "the URL that issues tokens")?,
@@ -84,55 +76,8 @@ impl OAuthClient {
                 .required(&name("client.secret"), "the OAuth client's secret")?
                 .to_owned(),
             scope: options.text(&name("scope")).map(str::to_owned),
-            extensions,
-        })
-    }
-
-    async fn request(&self) -> Result<ExpiringCredential<String>> {
-        let client = ServiceClient::new(
-            "the token endpoint",
-            &self.url,
-            &self.certificates,
-            Duration::from_secs(8),
-        )?;
-        let pairs = [("grant_type", "client_credentials")]
-            .into_iter()
-            .chain(self.scope.as_deref().map(|scope| ("scope", scope)));
-        let body = form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish();
-        let request = client
-            .request(reqwest::Method::POST, &[], &[])
-            .basic_auth(&self.id, Some(&self.secret));
-        let request = request
-            .header("content-type", "application/x-www-form-urlencoded")
-            .header("accept", "application/json");
-        let asked_ms = clock::system_millis();
-        let response = client.send(request.body(body)).await?;
-        let found = response.json();
-        let Some(token) = found["access_token"].as_str().filter(|_| response.is_success()) else {
-            let reason = Vec::from_iter(
-                ["error", "error_description"].into_iter().filter_map(|name| found[name].as_str()),
-            )
-            .join(": ");
-            return Err(client.error(
-                format!("no token was issued: status {} {reason}", response.status).trim_end(),
-            ));
         };
-        // Microsoft Entra's first version sends numbers as strings.
-        let millis = |seconds: &Value| {
-            Some((seconds.as_f64().or_else(|| seconds.as_str()?.parse().ok())? * 1000.0) as u64)
-        };
-        let claims = token
-            .split('.')
-            .nth(1)
-            .and_then(eddyline_formats::base64)
-            .and_then(|json| serde_json::from_slice::<Value>(&json).ok());
-        let claimed = claims.and_then(|claims| millis(&claims["exp"])?.checked_sub(asked_ms));
-        let lifetime = claimed
-            .into_iter()
-            .chain(millis(&found["expires_in"]))
-            .min()
-            .unwrap_or(DEFAULT_LIFETIME_MS);
-        Ok((token.to_owned(), asked_ms + lifetime.min(MAX_LIFETIME_MS)))
+        Ok(OAuthClient { credentials, extensions })
     }
 }
 
@@ -182,7 +127,7 @@ impl TokenIssuer {
     pub async fn token(&self) -> Result<ExpiringCredential<String>> {
         let issue = async {
             match self {
-                TokenIssuer::OAuth(client) => client.request().await,
+                TokenIssuer::OAuth(client) => client.credentials.request().await,
                 TokenIssuer::Msk(identity) => {
                     Ok(msk_token(&identity.keys().await?, &identity.region, clock::system_millis()))
                 }

@@ -1,16 +1,19 @@
-//! Amazon Kinesis Data Streams as a source and a sink. `aggregation` unpacks the records of the
-//! Kinesis Producer Library.
+//! Amazon Kinesis Data Streams as a source and a sink. `records` reads a shard, and `aggregation`
+//! unpacks the records of the Kinesis Producer Library.
 
 mod aggregation;
+mod records;
 pub(crate) mod sink;
 pub(crate) mod source;
 
 use super::entry::{Connector, EMPTY_CONNECTOR, SOURCE, SinkConnector, SourceConnector};
+use crate::guarantee::{Inspection, PeerCheck};
 use crate::network::aws::{AwsException, AwsIdentity, AwsService};
 use crate::options::OptionReader;
 use eddyline_env::backoff::Backoff;
 use eddyline_env::{clock, random};
 use eddyline_objects::HttpResponse;
+use eddyline_protocol::guarantee::{Caveat, Delivery};
 use eddyline_types::{Error, Result, SqlState};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -112,6 +115,24 @@ impl KinesisClient {
     }
 }
 
+/// Whether a stream puts records into shards without regard to their keys.
+fn ignores_keys(summary: &Value) -> bool {
+    summary["RecordDistributionStrategy"] == "AUTO"
+}
+
+async fn inspect(peer: PeerCheck) -> Result<Vec<Caveat>> {
+    let is_keyed = !matches!(peer.spec.format.as_str(), "" | "plain")
+        || peer.spec.options.contains_key("primary_key");
+    let client = KinesisAddress::parse(&mut OptionReader::new(&peer.spec.options))?.client()?;
+    Ok(Vec::from_iter((is_keyed && ignores_keys(&client.summary().await?)).then(|| {
+        Caveat::weakens(
+            Delivery::BestEffort,
+            "the stream has RecordDistributionStrategy AUTO, so the changes of a key have no order",
+            "Use a stream that distributes records by their partition key.",
+        )
+    })))
+}
+
 pub(super) const CONNECTOR: Connector = Connector {
     source: Some(SourceConnector {
         validate: |spec| source::KinesisSourceSpec::parse(spec).map(drop),
@@ -134,5 +155,10 @@ pub(super) const CONNECTOR: Connector = Connector {
         "poll_interval",
     ],
     ignored: |options, is_sink| options.broker(is_sink),
+    delivery: |_, is_sink| {
+        (if is_sink { Delivery::AtLeastOnce } else { Delivery::ExactlyOnce }, None)
+    },
+    inspect_source: Some(Inspection { run: |peer| Box::pin(inspect(peer)), repeats: false }),
+    inspect_sink: Some(Inspection { run: |peer| Box::pin(inspect(peer)), repeats: false }),
     ..EMPTY_CONNECTOR
 };

@@ -1,32 +1,26 @@
 //! The Kinesis source. Each shard is a split, and is read only after its parents have ended, which
 //! keeps every key in order.
+//!
+//! An iterator passes expired records in silence. A reader that is behind therefore takes a new one
+//! for each read, at its last record: if that is still there, none is lost.
 
-use super::{KinesisAddress, KinesisClient, aggregation};
-use crate::messages::feed::{
-    self, FeedBatch, FeedMessage, FeedSender, FeedStartup, MessageFeed, stored_number,
-};
+use super::records::{END, START, ShardDescription, ShardRecords, sequence_of};
+use super::{KinesisAddress, KinesisClient};
+use crate::messages::feed::{self, FeedBatch, FeedSender, FeedStartup, MessageFeed, stored_number};
 use crate::messages::rows::MessageColumns;
 use crate::options::OptionReader;
 use crate::{ReaderStart, SourceReader, is_note};
 use async_trait::async_trait;
-use bytes::Bytes;
 use eddyline_env::clock;
 use eddyline_protocol::ConnectorSpec;
 use eddyline_types::Result;
-use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use serde::Deserialize;
-use serde_json::{Value, json};
-use std::borrow::Cow;
-use std::collections::{BTreeMap, VecDeque};
+use futures::{StreamExt, TryStreamExt};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
-/// The offsets of a shard of which nothing is read, and of one that has ended. The others are
-/// `@millis`, a sequence number, or inside an aggregated record `sequence:count`.
-const START: &str = "start";
-const END: &str = "end";
 /// The offset of a shard of a deleted stream.
 const GONE: &str = "gone";
 const CREATED_NOTE: &str = "-created";
@@ -37,6 +31,8 @@ const LIST_INTERVAL: Duration = Duration::from_secs(30);
 const CONCURRENT_READS: usize = 8;
 /// How often a quiet shard's time is stored.
 const QUIET_NOTE_MS: u64 = 60_000;
+/// A reader that has waited this long for its turn may have fallen behind.
+const STALE_ITERATOR: Duration = Duration::from_secs(2);
 
 pub(crate) struct KinesisSourceSpec {
     address: KinesisAddress,
@@ -81,176 +77,42 @@ fn time_note(shard: &str) -> String {
     format!("-time {shard}")
 }
 
+fn unread_note(shard: &str) -> String {
+    format!("-unread {shard}")
+}
+
 pub(crate) fn open(source: &ConnectorSpec, start: ReaderStart) -> Result<Box<dyn SourceReader>> {
     let spec = KinesisSourceSpec::parse(source)?;
     let mut shards = BTreeMap::new();
     for (id, offset) in
         start.offsets.iter().filter(|(split, offset)| !is_note(split) && *offset != GONE)
     {
-        shards.insert(
-            id.clone(),
-            ShardState::new(offset, stored_number(&start.offsets, &time_note(id))?.unwrap_or(0)),
-        );
+        let shard =
+            ShardState::new(offset, stored_number(&start.offsets, &time_note(id))?.unwrap_or(0));
+        let has_unread = stored_number(&start.offsets, &unread_note(id))? == Some(1);
+        shards.insert(id.clone(), ShardState { has_unread, ..shard });
     }
     let created_ms = stored_number(&start.offsets, CREATED_NOTE)?;
     feed::open(
         source,
         &spec.columns.clone(),
         &start,
-        Box::new(KinesisFeed { spec, shards, created_ms, retention_ms: u64::MAX }),
+        Box::new(KinesisFeed { spec, shards, created_ms, retention_ms: u64::MAX, skew_ms: 0 }),
     )
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct RecordsResponse<'a> {
-    #[serde(borrow)]
-    records: Vec<KinesisRecord<'a>>,
-    next_shard_iterator: Option<String>,
-    millis_behind_latest: Option<i64>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct KinesisRecord<'a> {
-    #[serde(borrow)]
-    data: Cow<'a, str>,
-    partition_key: String,
-    sequence_number: String,
-    approximate_arrival_timestamp: Option<f64>,
-}
-
-/// The result of one read.
-struct ShardRecords {
-    messages: VecDeque<FeedMessage>,
-    /// `None`: the shard has ended.
-    iterator: Option<String>,
-    behind_ms: u64,
-}
-
-impl KinesisRecord<'_> {
-    /// Appends its messages, without those up to an offset.
-    fn unpack(self, offset: &str, messages: &mut VecDeque<FeedMessage>) -> Option<()> {
-        let data = Bytes::from(eddyline_formats::base64(&self.data)?);
-        let millis =
-            self.approximate_arrival_timestamp.map(|seconds| (seconds * 1000.0).round() as i64);
-        let mut push = |key: Bytes, value: Bytes, token: String| {
-            let value = Some(value).filter(|value| !value.is_empty());
-            messages.push_back(FeedMessage {
-                key: Some(key),
-                value,
-                millis,
-                token: Some(token),
-                ..FeedMessage::default()
-            });
-        };
-        let Some(parts) = aggregation::unpack(&data) else {
-            push(self.partition_key.into(), data, self.sequence_number);
-            return Some(());
-        };
-        let taken = offset
-            .strip_prefix(&self.sequence_number)
-            .and_then(|rest| rest.strip_prefix(':')?.parse().ok());
-        for ([key, value], count) in parts.iter().zip(1..).skip(taken.unwrap_or(0)) {
-            push(
-                data.slice_ref(key),
-                data.slice_ref(value),
-                format!("{}:{count}", self.sequence_number),
-            );
-        }
-        Some(())
-    }
-}
-
-impl KinesisClient {
-    /// The shards with their parents.
-    async fn shards(&self) -> Result<BTreeMap<String, Vec<String>>> {
-        let mut all = BTreeMap::new();
-        let mut request = json!({});
-        loop {
-            let page = self.call("ListShards", request).await?.json();
-            for shard in page["Shards"].as_array().ok_or_else(|| self.malformed())? {
-                let text = |name: &str| shard[name].as_str().map(str::to_owned);
-                all.extend(text("ShardId").map(|id| {
-                    (
-                        id,
-                        ["ParentShardId", "AdjacentParentShardId"]
-                            .into_iter()
-                            .filter_map(text)
-                            .collect(),
-                    )
-                }));
-            }
-            let Value::String(token) = &page["NextToken"] else { return Ok(all) };
-            request = json!({ "NextToken": token });
-        }
-    }
-
-    async fn iterator(&self, shard: &str, offset: &str) -> Result<Option<String>> {
-        let mut request = match (
-            offset.strip_prefix('@').and_then(|millis| millis.parse::<f64>().ok()),
-            offset.split_once(':'),
-        ) {
-            _ if offset == START => json!({ "ShardIteratorType": "TRIM_HORIZON" }),
-            (Some(millis), _) => {
-                json!({ "ShardIteratorType": "AT_TIMESTAMP", "Timestamp": millis / 1000.0 })
-            }
-            (_, Some((sequence, _))) => {
-                json!({ "ShardIteratorType": "AT_SEQUENCE_NUMBER", "StartingSequenceNumber": sequence })
-            }
-            _ => {
-                json!({ "ShardIteratorType": "AFTER_SEQUENCE_NUMBER", "StartingSequenceNumber": offset })
-            }
-        };
-        request["ShardId"] = shard.into();
-        let found = Some(self.call("GetShardIterator", request).await?.json())
-            .filter(Value::is_object)
-            .ok_or_else(|| self.malformed())?;
-        Ok(found["ShardIterator"].as_str().map(str::to_owned))
-    }
-
-    async fn read(
-        &self,
-        shard: &str,
-        offset: &str,
-        mut known: Option<String>,
-    ) -> Result<ShardRecords> {
-        let mut messages = VecDeque::new();
-        let response = loop {
-            let is_new = known.is_none();
-            let iterator = if is_new { self.iterator(shard, offset).await? } else { known.take() };
-            if iterator.is_none() {
-                return Ok(ShardRecords { messages, iterator, behind_ms: 0 });
-            }
-            match self.call("GetRecords", json!({ "ShardIterator": iterator })).await {
-                Err(exception) if exception.name == "ExpiredIteratorException" && !is_new => {}
-                response => break response?,
-            }
-        };
-        let found = str::from_utf8(&response.body)
-            .ok()
-            .and_then(|text| serde_json::from_str::<RecordsResponse<'_>>(text).ok());
-        let found = found.ok_or_else(|| self.malformed())?;
-        messages.reserve(found.records.len());
-        found
-            .records
-            .into_iter()
-            .try_for_each(|record| record.unpack(offset, &mut messages))
-            .ok_or_else(|| self.malformed())?;
-        Ok(ShardRecords {
-            messages,
-            iterator: found.next_shard_iterator,
-            behind_ms: found.millis_behind_latest.unwrap_or(0).max(0) as u64,
-        })
-    }
 }
 
 struct ShardState {
     offset: String,
     /// All that arrived before this time is read. In Unix milliseconds; 0 if unknown.
     read_until_ms: u64,
-    parents: Vec<String>,
+    description: ShardDescription,
     iterator: Option<String>,
+    /// The last read has not shown that nothing follows the offset.
+    has_unread: bool,
+    /// The iterator starts at the last record that was read, and has given no record yet.
+    is_checking: bool,
+    /// The last read has made progress, and has left a backlog.
+    rereads: bool,
     is_behind: bool,
     /// `None` while it is being read.
     due: Option<clock::Instant>,
@@ -261,8 +123,11 @@ impl ShardState {
         ShardState {
             offset: offset.to_owned(),
             read_until_ms,
-            parents: Vec::new(),
+            description: ShardDescription::default(),
+            has_unread: false,
+            is_checking: false,
             iterator: None,
+            rereads: false,
             is_behind: true,
             due: Some(clock::now()),
         }
@@ -275,14 +140,76 @@ struct KinesisFeed {
     /// When the stream was created; `None` for a new source.
     created_ms: Option<u64>,
     retention_ms: u64,
+    /// How far the server's clock is ahead of ours.
+    skew_ms: i64,
+}
+
+/// An iterator of the type LATEST could expire before its first record, so the end of each shard is
+/// looked up.
+async fn latest_offsets(
+    client: &KinesisClient,
+    shards: Vec<String>,
+    now_ms: u64,
+) -> Result<BTreeMap<String, String>> {
+    // The clocks of the service's machines differ a little.
+    let find = |id: String| async move {
+        client.latest(&id, now_ms - 1000).await.map(|offset| (id, offset))
+    };
+    futures::stream::iter(shards).map(find).buffer_unordered(CONCURRENT_READS).try_collect().await
+}
+
+impl ShardState {
+    /// Describes the records that have expired unread, if this read shows any. Times are the
+    /// server's.
+    fn check_gap(
+        &mut self,
+        id: &str,
+        records: &ShardRecords,
+        next_ms: u64,
+        horizon_ms: u64,
+    ) -> Option<String> {
+        let is_at_end = records.behind_ms == 0 || records.iterator.is_none();
+        let is_decided = self.is_checking && (records.sequences.is_some() || is_at_end);
+        self.is_checking &= !is_decided;
+        let last = sequence_of(&self.offset);
+        if last.is_some() && last == records.sequences.as_ref().map(|[first, _]| first.as_str()) {
+            return None;
+        }
+        if let Some(last) = last.filter(|_| is_decided && self.has_unread) {
+            return Some(format!(
+                "records of {id} after {last} may have expired unread: that one is no longer kept"
+            ));
+        }
+        // Nothing followed at the last read, so only its time tells whether records came and went.
+        let has_jumped =
+            self.iterator.is_none() || next_ms > self.read_until_ms + 2 * QUIET_NOTE_MS;
+        ((1..horizon_ms).contains(&self.read_until_ms) && has_jumped).then(|| {
+            let [from, to] = [self.read_until_ms, horizon_ms].map(|millis| {
+                chrono::DateTime::from_timestamp_millis(millis as i64).unwrap_or_default()
+            });
+            format!("records of {id} that arrived between {from} and {to} are no longer kept")
+        })
+    }
+
+    /// `None` if the next read must start at the last record again.
+    fn next_iterator(&self) -> Option<String> {
+        let has_waited = self.due.is_some_and(|due| due.elapsed() > STALE_ITERATOR);
+        self.iterator
+            .clone()
+            .filter(|_| self.is_checking || !(self.rereads || self.has_unread && has_waited))
+    }
 }
 
 impl KinesisFeed {
     /// Takes up new shards, and records those that have expired.
     async fn list(&mut self, client: &KinesisClient) -> Result<FeedBatch> {
-        let asked_ms = clock::unix_millis();
         let summary = client.summary().await?;
-        let listed = client.shards().await?;
+        let (listed, listed_ms) = client.shards().await?;
+        self.skew_ms = listed_ms as i64 - clock::unix_millis() as i64;
+        let mut latest = BTreeMap::new();
+        if self.spec.start == FeedStartup::Latest && self.created_ms.is_none() {
+            latest = latest_offsets(client, listed.keys().cloned().collect(), listed_ms).await?;
+        }
         let created_ms =
             (summary["StreamCreationTimestamp"].as_f64().unwrap_or(0.0) * 1000.0) as u64;
         self.retention_ms =
@@ -298,10 +225,8 @@ impl KinesisFeed {
             );
             batch.after.insert(CREATED_NOTE.to_owned(), created_ms.to_string());
         }
-        // An iterator of the type LATEST could expire before its first record, so a time stands for
-        // it.
         let (offset, time) = match self.spec.start {
-            FeedStartup::Latest if before.is_none() => (format!("@{asked_ms}"), asked_ms),
+            FeedStartup::Latest if before.is_none() => (START.to_owned(), listed_ms),
             FeedStartup::Time(millis) if before.is_none() => (format!("@{millis}"), 0),
             _ => (START.to_owned(), 0),
         };
@@ -317,14 +242,16 @@ impl KinesisFeed {
             shard.offset = END.to_owned();
             batch.after.insert(id.clone(), END.to_owned());
         }
-        for (id, parents) in listed {
+        for (id, mut description) in listed {
+            let offset = latest.get(&id).unwrap_or(&offset);
+            description.hashes.take_if(|_| super::ignores_keys(&summary));
             let new = || {
                 batch
                     .after
                     .extend([(time_note(&id), time.to_string()), (id.clone(), offset.clone())]);
-                ShardState::new(&offset, time)
+                ShardState::new(offset, time)
             };
-            self.shards.entry(id.clone()).or_insert_with(new).parents = parents;
+            self.shards.entry(id.clone()).or_insert_with(new).description = description;
         }
         let gone = batch.after.iter().filter(|(_, offset)| *offset == GONE).map(|(id, _)| id);
         batch.ended = self
@@ -338,31 +265,30 @@ impl KinesisFeed {
         Ok(batch)
     }
 
-    fn take(
-        &mut self,
-        id: &str,
-        ShardRecords { messages, iterator, behind_ms }: ShardRecords,
-    ) -> FeedBatch {
+    fn take(&mut self, id: &str, records: ShardRecords, is_new_iterator: bool) -> FeedBatch {
         let mut batch = FeedBatch::of(id);
         let Some(shard) = self.shards.get_mut(id) else { return batch };
-        let now = clock::unix_millis();
-        // A reader that began at the oldest record is at the horizon without having lost any. A
-        // jump in time tells them apart.
-        let horizon = now.saturating_sub(self.retention_ms);
-        let next = messages
-            .front()
-            .and_then(|first| first.millis)
-            .map_or(now.saturating_sub(behind_ms), |millis| millis as u64);
-        if (1..horizon).contains(&shard.read_until_ms)
-            && (shard.iterator.is_none() || next > shard.read_until_ms + 2 * QUIET_NOTE_MS)
-        {
-            let [from, to] = [shard.read_until_ms, horizon].map(|millis| {
-                chrono::DateTime::from_timestamp_millis(millis as i64).unwrap_or_default()
-            });
-            batch.note_gap(format!(
-                "records of {id} that arrived between {from} and {to} are no longer kept"
-            ));
+        let now = clock::unix_millis().saturating_add_signed(self.skew_ms);
+        let first = records.messages.front().and_then(|first| first.millis);
+        let next = first.map_or(now.saturating_sub(records.behind_ms), |millis| millis as u64);
+        shard.is_checking |= is_new_iterator;
+        let gap = shard.check_gap(id, &records, next, now.saturating_sub(self.retention_ms));
+        gap.into_iter().for_each(|gap| batch.note_gap(gap));
+        let ShardRecords { messages, resent, iterator, behind_ms, .. } = records;
+        for sequence in &resent {
+            let message = format!(
+                "aggregated record {sequence} of {id} is left out: it has keys of another shard, so its producer sends it again"
+            );
+            batch.note_warning(message);
         }
+        let has_unread =
+            behind_ms > 0 || !messages.is_empty() || shard.is_checking && shard.has_unread;
+        if std::mem::replace(&mut shard.has_unread, has_unread) != has_unread {
+            // A checkpoint may come inside the batch.
+            let notes = if has_unread { &mut batch.before } else { &mut batch.after };
+            notes.insert(unread_note(id), u8::from(has_unread).to_string());
+        }
+        shard.rereads = behind_ms > 0 && !messages.is_empty();
         let reached =
             messages.back().and_then(|last| last.millis).map_or(next, |millis| millis as u64);
         if !messages.is_empty() || reached > shard.read_until_ms + QUIET_NOTE_MS {
@@ -391,10 +317,9 @@ impl KinesisFeed {
     /// The shard that is read next, and when.
     fn next_shard(&self) -> Option<(clock::Instant, String)> {
         let has_ended = |id: &String| self.shards.get(id).is_none_or(|shard| shard.offset == END);
-        let ready = self
-            .shards
-            .iter()
-            .filter(|(_, shard)| shard.offset != END && shard.parents.iter().all(has_ended));
+        let ready = self.shards.iter().filter(|(_, shard)| {
+            shard.offset != END && shard.description.parents.iter().all(has_ended)
+        });
         ready
             .filter_map(|(id, shard)| Some((shard.due?, id)))
             .min()
@@ -423,7 +348,7 @@ impl MessageFeed for KinesisFeed {
         self.shards
             .values_mut()
             .for_each(|shard| (shard.iterator, shard.due) = (None, Some(clock::now())));
-        let mut reads: FuturesUnordered<BoxFuture<'_, Result<(String, ShardRecords)>>> =
+        let mut reads: FuturesUnordered<BoxFuture<'_, Result<(String, (ShardRecords, bool))>>> =
             FuturesUnordered::new();
         let mut list_at = clock::now();
         let mut unreported = Some(
@@ -450,18 +375,18 @@ impl MessageFeed for KinesisFeed {
                 .filter(|(due, _)| reads.len() < CONCURRENT_READS && *due < list_at);
             tokio::select! {
                 Some(read) = reads.next() => {
-                    let (id, records) = read?;
+                    let (id, (records, is_new_iterator)) = read?;
                     if records.iterator.is_none() {
                         list_at = clock::now();
                     }
-                    let batch = self.take(&id, records);
+                    let batch = self.take(&id, records, is_new_iterator);
                     self.send(out, batch, began_ms).await?;
                 }
                 () = clock::sleep_until(next.as_ref().map_or(list_at, |(due, _)| *due)), if !lists => {
                     let Some((shard, id)) = next.and_then(|(_, id)| Some((self.shards.get_mut(&id)?, id))) else { continue };
-                    let (offset, iterator) = (shard.offset.clone(), shard.iterator.clone());
+                    let (offset, iterator, described) = (shard.offset.clone(), shard.next_iterator(), shard.description.clone());
                     shard.due = None;
-                    reads.push(Box::pin(async move { client.read(&id, &offset, iterator).await.map(|records| (id, records)) }));
+                    reads.push(Box::pin(async move { client.read((&id, &described), &offset, iterator).await.map(|records| (id, records)) }));
                 }
             }
         }

@@ -12,6 +12,7 @@ use crate::network::service_client::unavailable;
 use crate::network::tls::{TlsCertificates, TlsMode, host_of};
 use crate::options::{self, OptionReader, invalid, percent_decoded};
 use eddyline_env::clock;
+use eddyline_protocol::guarantee::{Caveat, Delivery};
 use eddyline_types::{Error, Result};
 use rumqttc::v5::mqttbytes::v5::{
     ConnAck, Connect, ConnectProperties, ConnectReturnCode, Login, Packet,
@@ -230,5 +231,17 @@ pub(super) const CONNECTOR: Connector = Connector {
     unsubscribe: Some(|spec, reader| {
         Box::pin(async move { source::end_session(&spec, &reader).await })
     }),
+    delivery: |spec, _| match OptionReader::new(&spec.options).text("qos") {
+        Some(qos) if qos == "0" || qos.eq_ignore_ascii_case("at_most_once") => {
+            let caveat =
+                Caveat::advice("messages are not acknowledged", "Set qos = 'at_least_once'.");
+            (Delivery::AtMostOnce, Some(caveat))
+        }
+        _ if OptionReader::new(&spec.options).flag("clean_start", false).unwrap_or(false) => {
+            let cause = "the broker keeps no messages while the source is disconnected";
+            (Delivery::BestEffort, Some(Caveat::advice(cause, "Remove option \"clean_start\".")))
+        }
+        _ => (Delivery::AtLeastOnce, None),
+    },
     ..EMPTY_CONNECTOR
 };

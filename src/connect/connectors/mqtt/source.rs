@@ -71,6 +71,27 @@ impl MqttSourceSpec {
         Packet::Subscribe(Subscribe { pkid: 1, ..Subscribe::new_many(filters, None) })
     }
 
+    /// Whether one of the source's own filters matches a topic.
+    fn selects(&self, topic: &[u8]) -> bool {
+        self.filters.iter().any(|filter| {
+            // The first levels of a shared subscription are not part of its filter.
+            let own = match filter.split_once('/') {
+                Some(("$share", rest)) => rest.split_once('/').map_or(rest, |(_, own)| own),
+                Some(("$queue" | "$exclusive", rest)) => rest,
+                _ => filter,
+            };
+            let mut levels = topic.split(|byte| *byte == b'/');
+            for wanted in own.split('/') {
+                match levels.next() {
+                    _ if wanted == "#" => return true,
+                    Some(level) if wanted == "+" || level == wanted.as_bytes() => {}
+                    _ => return false,
+                }
+            }
+            levels.next().is_none()
+        })
+    }
+
     fn check_granted(&self, client: &MqttClient, answer: &SubAck) -> Result<()> {
         match self
             .filters
@@ -120,6 +141,7 @@ pub(crate) fn open(source: &ConnectorSpec, start: ReaderStart) -> Result<Box<dyn
         batch: FeedBatch::of(SPLIT),
         bytes: 0,
         acks: Vec::new(),
+        has_warned: false,
     };
     feed::open(source, &columns, &start, Box::new(feed))
 }
@@ -134,6 +156,8 @@ struct MqttFeed {
     batch: FeedBatch,
     bytes: usize,
     acks: Vec<u8>,
+    /// Of a message that no filter matches.
+    has_warned: bool,
 }
 
 impl MqttFeed {
@@ -149,6 +173,16 @@ impl MqttFeed {
             self.acks.extend([0x40, 2, (pkid >> 8) as u8, pkid as u8]);
         }
         self.bytes += topic.len() + payload.len() + 16;
+        // A session keeps the subscriptions of earlier clients, which cannot be listed.
+        if !self.spec.selects(&topic) {
+            if !std::mem::replace(&mut self.has_warned, true) {
+                self.batch.note_warning(format!(
+                    "messages of other topics, such as \"{}\", are left out: the session of this client_id has an older subscription",
+                    String::from_utf8_lossy(&topic)
+                ));
+            }
+            return;
+        }
         if let Err(error) = check_size(payload.len(), self.spec.login.max_packet_bytes) {
             let position =
                 serde_json::json!({ "topic": String::from_utf8_lossy(&topic), "offset": sequence });

@@ -67,6 +67,7 @@ pub(super) struct NatsClient {
     pub max_payload: usize,
     /// A stream's messages that arrived while [`NatsClient::request`] waited for its reply.
     pub late_deliveries: Vec<NatsMessage>,
+    pub api_prefix: String,
     name: String,
     inbox: String,
     requests: u64,
@@ -117,7 +118,8 @@ impl NatsClient {
             max_payload: info["max_payload"].as_u64().unwrap_or(1 << 20).min(MAX_MESSAGE_BYTES)
                 as usize,
             name: name.to_owned(),
-            inbox: format!("_INBOX.{:016x}", random::next_u64()),
+            api_prefix: login.api_prefix.clone(),
+            inbox: format!("{}.{:016x}", login.inbox_prefix, random::next_u64()),
             late_deliveries: Vec::new(),
             requests: 0,
             timeout: login.timeout,

@@ -17,6 +17,9 @@ pub(super) struct NatsLogin {
     pub servers: Vec<Url>,
     pub certificates: TlsCertificates,
     pub timeout: Duration,
+    /// The subjects of JetStream's API, and of replies, begin with these.
+    pub api_prefix: String,
+    pub inbox_prefix: String,
     /// Members of CONNECT.
     credentials: Value,
     key: Option<Ed25519KeyPair>,
@@ -90,7 +93,14 @@ impl NatsLogin {
         if options.text("password").is_some() != options.text("username").is_some() {
             return Err(refused("options \"username\" and \"password\" must be given together"));
         }
+        let inbox_prefix = options.text("inbox_prefix").unwrap_or("_INBOX");
+        if !super::is_subject(inbox_prefix, false) {
+            return Err(invalid("inbox_prefix", inbox_prefix, "a subject without wildcards"));
+        }
+        let domain = super::name_option(options, "jetstream.domain")?;
         Ok(NatsLogin {
+            api_prefix: domain.map_or("$JS.API".to_owned(), |domain| format!("$JS.{domain}.API")),
+            inbox_prefix: inbox_prefix.to_owned(),
             servers: servers.into_iter().map(url).collect::<Result<_>>()?,
             certificates: TlsCertificates::parse(options)?,
             timeout: options.timeout("timeout", 10)?,

@@ -7,8 +7,10 @@ pub(crate) mod sink;
 pub(crate) mod source;
 
 use super::entry::{Connector, EMPTY_CONNECTOR, SOURCE, SinkConnector, SourceConnector};
+use crate::guarantee::Inspection;
 use crate::options::{OptionReader, invalid};
 use client::NatsClient;
+use eddyline_protocol::guarantee::Caveat;
 use eddyline_types::{Error, Result, SqlState};
 use serde_json::{Value, json};
 
@@ -64,11 +66,21 @@ fn stored_subjects(info: &Value) -> Option<Vec<&str>> {
     })
 }
 
+/// What can make a stream lose messages. A source reports that, and a sink cannot.
+fn storage_caveat(info: &Value) -> Option<Caveat> {
+    let config = &info["config"];
+    (config["storage"] == "memory" && config["num_replicas"].as_u64() <= Some(1)).then(|| {
+        let cause = format!("stream {} is only in the memory of one server", config["name"]);
+        Caveat::advice(cause, "Give it file storage, or replicas.")
+    })
+}
+
 impl NatsClient {
     /// Calls the JetStream API. `None`: the stream, consumer or message does not exist.
     async fn api(&mut self, operation: &str, body: Value) -> Result<Option<Value>> {
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let reply = self.request(&format!("$JS.API.{operation}"), body.as_bytes()).await?;
+        let reply =
+            self.request(&format!("{}.{operation}", self.api_prefix), body.as_bytes()).await?;
         let found: Value = serde_json::from_slice(&reply.payload)
             .map_err(|_| self.error("JetStream is not enabled, or not ready"))?;
         match found["error"]["code"].as_u64() {
@@ -135,6 +147,7 @@ pub(super) const CONNECTOR: Connector = Connector {
         "username",
         "password",
         "token",
+        "inbox_prefix",
         "jwt",
         "nkey",
         "ssl.",
@@ -142,5 +155,14 @@ pub(super) const CONNECTOR: Connector = Connector {
     ],
     ignored: |options, is_sink| options.broker(is_sink),
     unsubscribe: Some(|spec, _| Box::pin(async move { source::delete_consumers(&spec).await })),
+    inspect_source: Some(Inspection {
+        run: |peer| Box::pin(source::inspect(peer.spec)),
+        repeats: false,
+    }),
+    inspect_sink: Some(Inspection {
+        run: |peer| Box::pin(sink::inspect(peer.spec)),
+        repeats: false,
+    }),
+    set_up_options: &["allow_create_stream"],
     ..EMPTY_CONNECTOR
 };

@@ -14,6 +14,7 @@ use async_trait::async_trait;
 use eddyline_env::clock;
 use eddyline_formats::message::MessageEncoder;
 use eddyline_protocol::ConnectorSpec;
+use eddyline_protocol::guarantee::{Caveat, Delivery};
 use eddyline_protocol::plan::SinkMode;
 use eddyline_types::{Error, Result, SqlState};
 use serde_json::{Value, json};
@@ -24,6 +25,8 @@ use std::time::Duration;
 const BATCH_ROWS: usize = 2000;
 /// An idle writer answers no PING, so the server may have closed its connection after this long.
 const MAX_IDLE: Duration = Duration::from_secs(60);
+/// A retry after a timeout comes later than this.
+const MIN_DUPLICATE_WINDOW: Duration = Duration::from_secs(10);
 const MESSAGE_TOO_LARGE: u64 = 10054;
 
 pub(crate) struct NatsSinkSpec {
@@ -88,6 +91,19 @@ pub(crate) async fn check_connection(sink: ConnectorSpec) -> Result<Vec<String>>
     let spec = NatsSinkSpec::parse(&sink)?;
     let (_, stream) = spec.connect(spec.creates_stream).await?;
     spec.format.encoder(&stream, &[], "").await.map(|_| Vec::new())
+}
+
+pub(super) async fn inspect(sink: ConnectorSpec) -> Result<Vec<Caveat>> {
+    let (mut client, stream) = NatsSinkSpec::parse(&sink)?.connect(false).await?;
+    let info = client.stream_info(&stream).await?;
+    let window = Duration::from_nanos(info["config"]["duplicate_window"].as_u64().unwrap_or(0));
+    let cause = format!("stream \"{stream}\" drops a repeated message only within {window:?}");
+    let remedy = "Raise its duplicate_window above the longest outage.";
+    let window = match window < MIN_DUPLICATE_WINDOW {
+        true => Caveat::weakens(Delivery::AtLeastOnce, cause, remedy),
+        false => Caveat::advice(cause, remedy),
+    };
+    Ok([window].into_iter().chain(super::storage_caveat(&info)).collect())
 }
 
 pub(crate) struct NatsWriter {

@@ -16,6 +16,7 @@ use crate::{ReaderStart, SourceReader};
 use async_trait::async_trait;
 use eddyline_env::{clock, random, spawn};
 use eddyline_protocol::ConnectorSpec;
+use eddyline_protocol::guarantee::Caveat;
 use eddyline_types::{Error, Result, SqlState};
 use futures::FutureExt;
 use serde_json::{Value, json};
@@ -113,26 +114,26 @@ impl NatsSourceSpec {
     /// Sends a malformed request to each subject that reading needs. The server checks the
     /// permission first, and then does nothing.
     async fn check_permissions(&self, client: &mut NatsClient, info: &Value) -> Result<()> {
-        let stream = &self.stream;
+        let (stream, api) = (&self.stream, &self.login.api_prefix);
         let filter =
             self.server_filter(info).map(|subject| format!(".{subject}")).unwrap_or_default();
         let names = self.consumer_names().map_or_else(|| vec![ephemeral_name()], Vec::from);
-        let mut subjects = vec![format!("API.STREAM.MSG.GET.{stream}")];
+        let mut subjects = vec![format!("{api}.STREAM.MSG.GET.{stream}")];
         for name in names.iter().take(names_in_use(info)) {
             subjects.extend([
-                format!("API.CONSUMER.CREATE.{stream}.{name}{filter}"),
-                format!("API.CONSUMER.MSG.NEXT.{stream}.{name}"),
+                format!("{api}.CONSUMER.CREATE.{stream}.{name}{filter}"),
+                format!("{api}.CONSUMER.MSG.NEXT.{stream}.{name}"),
             ]);
             if self.acknowledges {
                 subjects.extend(
                     ["INFO", "DELETE"]
-                        .map(|operation| format!("API.CONSUMER.{operation}.{stream}.{name}")),
+                        .map(|operation| format!("{api}.CONSUMER.{operation}.{stream}.{name}")),
                 );
-                subjects.push(format!("ACK.{stream}.{name}.0.0.0.0.0"));
+                subjects.push(format!("$JS.ACK.{stream}.{name}.0.0.0.0.0"));
             }
         }
         for subject in subjects {
-            client.publish(&format!("$JS.{subject}"), "", b"{");
+            client.publish(&subject, "", b"{");
         }
         // A violation arrives before this reply.
         client.stream_info(stream).await.map(drop)
@@ -285,7 +286,46 @@ fn delivery_of(message: &NatsMessage) -> Option<[u64; 4]> {
     Some([sequence?, delivered?, time?, pending?])
 }
 
+/// The largest request that a consumer takes. The server fills in its own limits.
+struct PullLimits {
+    messages: usize,
+    bytes: usize,
+    expiry: Duration,
+}
+
+impl PullLimits {
+    fn of(config: &Value) -> Self {
+        let limit =
+            |name: &str| config[name].as_u64().filter(|limit| *limit > 0).unwrap_or(u64::MAX);
+        // A consumer that nobody pulls from for its inactive_threshold is deleted.
+        let expiry = limit("max_expires").min(limit("inactive_threshold") / 2);
+        PullLimits {
+            messages: PULL_MESSAGES.min(limit("max_batch") as usize),
+            bytes: limit("max_bytes") as usize,
+            expiry: PULL_EXPIRY.min(Duration::from_nanos(expiry)),
+        }
+    }
+}
+
+/// The longest `inactive_threshold` that a stream allows, in nanoseconds.
+fn inactivity_limit(info: &Value) -> Option<u64> {
+    info["config"]["consumer_limits"]["inactive_threshold"].as_u64().filter(|limit| *limit > 0)
+}
+
+pub(super) async fn inspect(source: ConnectorSpec) -> Result<Vec<Caveat>> {
+    let spec = NatsSourceSpec::parse(&source)?;
+    let info = NatsClient::connect(&spec.login).await?.stream_info(&spec.stream).await?;
+    let limit = inactivity_limit(&info).filter(|_| info["config"]["retention"] == "interest");
+    let expiry = limit.map(Duration::from_nanos).map(|limit| {
+        let cause =
+            format!("after an outage of {limit:?} the stream drops the consumer, and its messages");
+        Caveat::advice(cause, "Raise inactive_threshold in its consumer_limits.")
+    });
+    Ok(expiry.into_iter().chain(super::storage_caveat(&info)).collect())
+}
+
 struct PullConsumer {
+    limits: PullLimits,
     client: NatsClient,
     /// The subject of pull requests.
     subject: String,
@@ -364,14 +404,15 @@ impl PullConsumer {
     /// Cancel-safe if it waits, since it then returns with the first message.
     async fn request_batch(&mut self, waits: bool) -> Result<Vec<NatsMessage>> {
         let request = match waits {
-            true => json!({ "batch": 1, "expires": PULL_EXPIRY.as_nanos() as u64 }),
+            true => json!({ "batch": 1, "expires": self.limits.expiry.as_nanos() as u64 }),
             false => {
-                json!({ "batch": PULL_MESSAGES, "no_wait": true, "max_bytes": PULL_BYTES + self.client.max_payload })
+                let bytes = self.limits.bytes.min(PULL_BYTES + self.client.max_payload);
+                json!({ "batch": self.limits.messages, "no_wait": true, "max_bytes": bytes })
             }
         };
         let own = self.client.publish(&self.subject, "", request.to_string().as_bytes());
         let mut messages = Vec::new();
-        while messages.len() < if waits { 1 } else { PULL_MESSAGES } {
+        while messages.len() < if waits { 1 } else { self.limits.messages } {
             let message = self.client.next().await?;
             if !message.reply.is_empty() {
                 messages.push(message);
@@ -456,8 +497,9 @@ impl NatsFeed {
             config["num_replicas"] = 1.into();
         }
         config["ack_policy"] = if self.spec.acknowledges { "explicit" } else { "none" }.into();
+        let inactivity = if self.spec.acknowledges { DURABLE_NANOS } else { EPHEMERAL_NANOS };
         config["inactive_threshold"] =
-            if self.spec.acknowledges { DURABLE_NANOS } else { EPHEMERAL_NANOS }.into();
+            inactivity.min(inactivity_limit(info).unwrap_or(u64::MAX)).into();
         let mut operation = format!("CONSUMER.CREATE.{stream}.{name}");
         if let Some(subject) = self.spec.server_filter(info) {
             config["filter_subject"] = subject.into();
@@ -501,7 +543,8 @@ impl NatsFeed {
         let name = format!("{}.{}", self.spec.stream, created["name"].as_str().unwrap_or_default());
         let consumer = PullConsumer {
             client,
-            subject: format!("$JS.API.CONSUMER.MSG.NEXT.{name}"),
+            subject: format!("{}.CONSUMER.MSG.NEXT.{name}", self.spec.login.api_prefix),
+            limits: PullLimits::of(&created["config"]),
             name,
             deleting_login: (!self.spec.acknowledges).then(|| self.spec.login.clone()),
             acked: 0,

@@ -6,14 +6,17 @@ use crate::options::{OptionReader, invalid, percent_decoded, url_list};
 use eddyline_env::clock;
 use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use futures::{StreamExt, TryStreamExt};
-use redis::aio::MultiplexedConnection;
+use redis::aio::{ConnectionLike, MultiplexedConnection};
 use redis::cluster::ClusterClient;
 use redis::cluster_async::ClusterConnection;
-use redis::cluster_routing::{Route, RoutingInfo, SingleNodeRoutingInfo, SlotAddr};
+use redis::cluster_routing::{
+    MultipleNodeRoutingInfo, Route, RoutingInfo, SingleNodeRoutingInfo, SlotAddr,
+};
 use redis::{
     Cmd, ConnectionAddr, ConnectionInfo, IntoConnectionInfo, Pipeline, RedisConnectionInfo,
     RedisResult, Value,
 };
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -177,6 +180,11 @@ fn text(reply: Value) -> Option<String> {
     redis::from_redis_value(reply).ok()
 }
 
+fn denied(reply: &Value) -> Option<String> {
+    let Value::ServerError(error) = reply else { return None };
+    (error.code() == "NOPERM").then(|| error.details().unwrap_or_default().to_owned())
+}
+
 #[derive(Clone)]
 enum RedisConnection {
     Server(MultiplexedConnection),
@@ -262,20 +270,114 @@ impl RedisClient {
             .collect())
     }
 
-    /// Whether the server of a key may evict it although it has no expiry.
-    pub async fn evicts(&self, key: &[u8]) -> bool {
-        let request = command(&[b"INFO", b"memory"]);
-        let primary = RoutingInfo::SingleNode(SingleNodeRoutingInfo::SpecificNode(
-            Route::with_key(key, SlotAddr::Master),
-        ));
-        let reply = match self.connection.clone() {
-            RedisConnection::Server(mut connection) => {
-                self.address.reply(request.query_async(&mut connection)).await
-            }
-            RedisConnection::Cluster(mut connection) => {
-                self.address.reply(connection.route_command(request, primary)).await
+    /// The reply to each command. That for a key of another type is `Okay`.
+    pub async fn values(&self, commands: Vec<Cmd>) -> Result<Vec<Value>> {
+        let send = |command: Cmd| async move {
+            let reply = match self.connection.clone() {
+                RedisConnection::Server(mut connection) => {
+                    connection.req_packed_command(&command).await
+                }
+                RedisConnection::Cluster(mut connection) => {
+                    connection.req_packed_command(&command).await
+                }
+            };
+            match reply.and_then(Value::extract_error) {
+                Err(error) if error.code() == Some("WRONGTYPE") => Ok(Value::Okay),
+                reply => reply,
             }
         };
-        reply.ok().and_then(text).is_some_and(|info| info.contains("maxmemory_policy:allkeys"))
+        let replies = futures::stream::iter(commands).map(send).buffered(super::BATCH_ROWS);
+        self.address.reply(replies.try_collect()).await
+    }
+
+    async fn route(&self, request: Cmd, to: RoutingInfo) -> Result<Value> {
+        let reply = async {
+            match self.connection.clone() {
+                RedisConnection::Server(mut connection) => {
+                    request.query_async(&mut connection).await
+                }
+                RedisConnection::Cluster(mut connection) => {
+                    connection.route_command(request, to).await?.extract_error()
+                }
+            }
+        };
+        self.address.reply(reply).await
+    }
+
+    /// The address of each primary. A single server needs none.
+    pub async fn primaries(&self) -> Result<Vec<Option<String>>> {
+        if !self.is_cluster() {
+            return Ok(vec![None]);
+        }
+        let all = RoutingInfo::MultiNode((MultipleNodeRoutingInfo::AllMasters, None));
+        let replies = self.route(command(&[b"PING"]), all).await?;
+        let replies: BTreeMap<String, Value> =
+            redis::from_redis_value(replies).map_err(|error| self.address.failure(error))?;
+        Ok(replies.into_keys().map(Some).collect())
+    }
+
+    /// Sends a command to one of [`Self::primaries`].
+    pub async fn ask<T: redis::FromRedisValue>(
+        &self,
+        node: Option<&str>,
+        request: Cmd,
+    ) -> Result<T> {
+        let address = node.and_then(|node| node.rsplit_once(':'));
+        let to = address.map_or(SingleNodeRoutingInfo::Random, |(host, port)| {
+            SingleNodeRoutingInfo::ByAddress {
+                host: host.to_owned(),
+                port: port.parse().unwrap_or(0),
+            }
+        });
+        let reply = self.route(request, RoutingInfo::SingleNode(to)).await?;
+        redis::from_redis_value(reply).map_err(|error| self.address.failure(error))
+    }
+
+    /// Why the user may not run a command on its key. It is only queued, and then discarded.
+    pub async fn denial(&self, words: &[&[u8]]) -> Option<String> {
+        // Without MULTI the command would run, and without DISCARD the transaction would stay open.
+        for name in ["DISCARD", "MULTI"] {
+            let mut probe = Pipeline::new();
+            probe.cmd(name).cmd("DISCARD");
+            match (name, self.queue(words[1], &probe).await?.first()?) {
+                ("MULTI", Value::Okay) => {}
+                ("MULTI", reply) => return denied(reply),
+                (_, reply) if denied(reply).is_some() => return None,
+                _ => {}
+            }
+        }
+        let mut pipeline = Pipeline::new();
+        pipeline.cmd("MULTI").add_command(command(words)).cmd("DISCARD");
+        self.queue(words[1], &pipeline).await?.iter().find_map(denied)
+    }
+
+    async fn queue(&self, key: &[u8], pipeline: &Pipeline) -> Option<Vec<Value>> {
+        let (count, route) = (pipeline.len(), Route::with_key(key, SlotAddr::Master));
+        let replies = async {
+            match self.connection.clone() {
+                RedisConnection::Server(mut connection) => {
+                    connection.req_packed_commands(pipeline, 0, count).await
+                }
+                RedisConnection::Cluster(mut connection) => {
+                    let node = SingleNodeRoutingInfo::SpecificNode(route);
+                    connection.route_pipeline(pipeline.clone(), 0, count, node).await
+                }
+            }
+        };
+        self.address.reply(replies).await.ok()
+    }
+
+    /// A section of INFO from the server of a key, unless an ACL denies that.
+    pub async fn info(&self, key: &[u8], section: &[u8]) -> Option<String> {
+        let primary = SingleNodeRoutingInfo::SpecificNode(Route::with_key(key, SlotAddr::Master));
+        let reply = self.route(command(&[b"INFO", section]), RoutingInfo::SingleNode(primary));
+        reply.await.ok().and_then(text)
+    }
+
+    /// Whether the server of a key may evict it although it has no expiry.
+    pub async fn evicts(&self, key: &[u8]) -> bool {
+        self.info(key, b"memory")
+            .await
+            .is_some_and(|info| info.contains("maxmemory_policy:allkeys"))
     }
 }

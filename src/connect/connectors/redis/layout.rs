@@ -107,6 +107,52 @@ impl RedisTemplate {
     }
 }
 
+impl RedisTemplate {
+    /// The literal pieces, with `column` between them.
+    fn joined(&self, names: &[String], literal: impl Fn(&str) -> String, column: &str) -> String {
+        match self {
+            RedisTemplate::Json(columns) => {
+                let member = |at: &usize| format!("{}:", serde_json::json!(names[*at]));
+                let members = columns.iter().map(|at| literal(&member(at)) + column);
+                format!("{{{}}}", Vec::from_iter(members).join(","))
+            }
+            RedisTemplate::Text(pieces) => {
+                pieces.iter().map(|(text, at)| literal(text) + at.map_or("", |_| column)).collect()
+            }
+        }
+    }
+
+    /// The glob that matches all that it renders.
+    pub fn pattern(&self, names: &[String]) -> String {
+        let escape = |c: char| "\\*?[]".contains(c).then_some('\\').into_iter().chain([c]);
+        self.joined(names, |text| text.chars().flat_map(escape).collect(), "*")
+    }
+
+    /// What it renders if all columns are 0.
+    pub fn sample(&self, names: &[String]) -> Vec<u8> {
+        self.joined(names, str::to_owned, "0").into()
+    }
+
+    /// The columns in a rendered text. Each ends where the next literal first occurs.
+    pub fn split(&self, mut rest: &str) -> Option<Vec<(usize, Option<String>)>> {
+        let RedisTemplate::Text(pieces) = self else { return None };
+        let mut columns = Vec::new();
+        for (at, (literal, column)) in pieces.iter().enumerate() {
+            rest = rest.strip_prefix(literal)?;
+            let Some(column) = column else { continue };
+            let end = match pieces.get(at + 1) {
+                Some((next, Some(_))) => rest.find(next)?,
+                Some((last, None)) => rest.strip_suffix(last)?.len(),
+                None => rest.len(),
+            };
+            let (text, after) = rest.split_at(end);
+            columns.push((*column, Some(text.to_owned()).filter(|text| text != "NULL")));
+            rest = after;
+        }
+        rest.is_empty().then_some(columns)
+    }
+}
+
 /// Parses a sink's key template and value layout.
 pub(super) fn parse(
     spec: &ConnectorSpec,

@@ -11,14 +11,17 @@
 mod client;
 mod fencing;
 mod layout;
+mod target;
 
 use super::entry::{Connector, EMPTY_CONNECTOR, SinkConnector};
+use crate::guarantee::{Inspection, PeerCheck};
 use crate::options::{OptionReader, invalid};
 use crate::sink::{SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, planner_options};
 use arrow::array::Array;
 use async_trait::async_trait;
 use client::{RedisAddress, RedisClient, command};
 use eddyline_protocol::ConnectorSpec;
+use eddyline_protocol::guarantee::Caveat;
 use eddyline_protocol::plan::change;
 use eddyline_types::value_text::TextColumn;
 use eddyline_types::{Error, Result, SqlState};
@@ -27,6 +30,7 @@ use redis::{Pipeline, Value};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+const POSITION_PREFIX: &str = "eddyline:sink:";
 /// Batches are small because MULTI blocks all other clients.
 const BATCH_ROWS: usize = 1000;
 /// Enough for each of ten primaries to have one, in 99 % of sinks.
@@ -138,9 +142,9 @@ impl RedisWriter {
         let client = RedisClient::connect(&spec.address, name).await?;
         let position_keys = match client.is_cluster() {
             true => (0..CLUSTER_POSITION_COPIES)
-                .map(|copy| format!("eddyline:sink:{name}:{copy}").into())
+                .map(|copy| format!("{POSITION_PREFIX}{name}:{copy}").into())
                 .collect(),
-            false => vec![format!("eddyline:sink:{name}").into()],
+            false => vec![format!("{POSITION_PREFIX}{name}").into()],
         };
         Ok(RedisWriter { client, spec, name: name.to_owned(), position_keys, position: 0 })
     }
@@ -251,12 +255,74 @@ impl SinkWriter for RedisWriter {
     }
 }
 
+/// Queues the sink's commands in a transaction and discards it. The server checks the ACL when it
+/// queues one.
+async fn check_connection(sink: ConnectorSpec) -> Result<Vec<String>> {
+    let writer = RedisWriter::open(&sink, "eddyline-0-0").await?;
+    let position = &writer.position_keys[0];
+    let mut commands: Vec<Vec<&[u8]>> = vec![vec![b"GET", position], vec![b"SET", position, b"0"]];
+    let key = writer.spec.key.sample(&writer.spec.columns);
+    let mut own: Vec<Vec<&[u8]>> = match writer.spec.value {
+        RedisValueLayout::String(_) => vec![vec![b"SET", &key, b""]],
+        RedisValueLayout::Hash => vec![vec![b"HSET", &key, b"", b""], vec![b"DEL", &key]],
+        RedisValueLayout::Field(..) => vec![vec![b"HSET", &key, b"", b""], vec![b"TYPE", &key]],
+    };
+    own.extend(writer.spec.ttl.iter().map(|_| vec![b"PEXPIRE", &key[..], b"1"]));
+    own.extend((sink.format == "upsert").then(|| match writer.spec.value {
+        RedisValueLayout::Field(..) => vec![b"HDEL", &key[..], b""],
+        RedisValueLayout::String(_) | RedisValueLayout::Hash => vec![b"DEL", &key[..]],
+    }));
+    let positions = commands.len();
+    commands.extend(own);
+    let mut warnings = Vec::new();
+    for (at, words) in commands.iter().enumerate() {
+        let Some(reason) = writer.client.denial(words).await else { continue };
+        let [name, key] = [words[0], words[1]].map(String::from_utf8_lossy);
+        if at < positions {
+            let message = format!("the Redis user may not {name} the sink's position: {reason}");
+            return Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, message)
+                .with_hint(format!("Add ~{POSITION_PREFIX}* to its ACL.")));
+        }
+        // An ACL may allow only the keys that the sink's rows really have.
+        warnings.push(format!("the Redis user may not {name} a key such as \"{key}\": {reason}"));
+    }
+    Ok(warnings)
+}
+
+/// The sink reports lost writes, and eviction is what a cache is for: neither weakens the guarantee.
+async fn inspect(peer: PeerCheck) -> Result<Vec<Caveat>> {
+    let client = RedisClient::connect(&RedisSpec::parse(&peer.spec)?.address, "").await?;
+    let Some(info) = client.info(POSITION_PREFIX.as_bytes(), b"default").await else {
+        return Ok(vec![Caveat::advice(
+            "the server's settings cannot be read",
+            "Allow the command INFO.",
+        )]);
+    };
+    let value =
+        |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+    let mut caveats = Vec::new();
+    if value("maxmemory_policy").is_some_and(|policy| policy.starts_with("allkeys")) {
+        caveats.push(Caveat::advice(
+            "the server may evict keys",
+            "Set maxmemory-policy to noeviction.",
+        ));
+    }
+    if value("aof_enabled") == Some("0") {
+        let cause =
+            "a restart of the server can lose writes, after which the sink must be created again";
+        caveats.push(Caveat::advice(cause, "Set appendonly to yes."));
+    }
+    if client.is_cluster() {
+        let cause = "a cluster has no transaction across keys, so a crash repeats the last batch";
+        caveats.push(Caveat::advice(cause, "Use a single server if readers must not see that."));
+    }
+    Ok(caveats)
+}
+
 pub(super) const CONNECTOR: Connector = Connector {
     sink: Some(SinkConnector {
         validate: |spec| RedisSpec::parse(spec).map(drop),
-        check_connection: Some(|spec, _| {
-            Box::pin(async move { RedisWriter::open(&spec, "").await.map(|_| Vec::new()) })
-        }),
+        check_connection: Some(|spec, _| Box::pin(check_connection(spec))),
         open: Some(|opening| {
             Box::pin(async move {
                 Ok(Box::new(RedisWriter::open(&opening.spec, &opening.name).await?) as _)
@@ -264,5 +330,9 @@ pub(super) const CONNECTOR: Connector = Connector {
         }),
     }),
     alterable: &["redis.url", "redis.password", "ssl.", "timeout", "ttl"],
+    inspect_sink: Some(Inspection { run: |peer| Box::pin(inspect(peer)), repeats: false }),
+    open_target: Some(|params| {
+        Box::pin(async { Ok(Box::new(target::RedisTarget::open(params).await?) as _) })
+    }),
     ..EMPTY_CONNECTOR
 };

@@ -21,6 +21,8 @@ pub(super) const INDEX_NAMES: &str =
 
 pub(super) struct BulkAction {
     pub row: usize,
+    /// The index that the mapping was read from, and the document's ID.
+    pub address: [String; 2],
     pub lines: Vec<u8>,
 }
 
@@ -33,13 +35,13 @@ pub(super) fn is_index_name(name: &str) -> bool {
         && name == name.to_lowercase()
 }
 
-fn text(column: &ArrayRef, row: usize) -> Option<String> {
+pub(super) fn text(column: &ArrayRef, row: usize) -> Option<String> {
     column.is_valid(row).then(|| TextColumn::new(column).text(row))
 }
 
 /// Different keys get different IDs: among several values, the delimiter's characters are escaped,
 /// and NULL is `\N`.
-fn document_id(key: &[ArrayRef], row: usize, delimiter: &str) -> Result<String> {
+pub(super) fn document_id(key: &[ArrayRef], row: usize, delimiter: &str) -> Result<String> {
     let escaped = |value: String| {
         value
             .chars()
@@ -122,13 +124,14 @@ impl SearchWriter {
                     mapping::check(
                         field.name(),
                         read(row),
-                        mapping::field(&self.mappings[&index].0, field.name()),
+                        mapping::field(&self.mappings[&index].0.fields, field.name()),
                     )?;
                 }
                 documents.write_object(row, &mut lines);
                 lines.push(b'\n');
             }
-            Ok(BulkAction { row, lines })
+            let id = target["_id"].as_str().unwrap_or_default().to_owned();
+            Ok(BulkAction { row, address: [self.mappings[&index].0.index.clone(), id], lines })
         };
         let mut rejected = Vec::new();
         let actions = changes.upserts().filter_map(|(row, is_delete)| {

@@ -3,9 +3,12 @@
 //! index and checks values, and `actions` makes bulk requests.
 
 mod actions;
+mod guarantee;
 mod mapping;
+mod target;
 
 use super::entry::{Connector, EMPTY_CONNECTOR, SinkConnector};
+use crate::guarantee::Inspection;
 use crate::network::service_client::{HTTP_SCHEMES, ServiceClient};
 use crate::network::tls::TlsCertificates;
 use crate::options::{self, OptionReader, invalid, refused};
@@ -29,6 +32,15 @@ const OVERLOAD_PAUSE: Duration = Duration::from_secs(2);
 /// so a single one is read for each batch.
 const MAPPING_LIFETIME: Duration = Duration::from_secs(5);
 
+const BULK_MEMBERS: &str =
+    "error,items.*.status,items.*.error,items.*.failure_store,items.*._index,items.*._id";
+
+struct IndexMapping {
+    /// The index that is written, also behind an alias or a data stream.
+    index: String,
+    fields: Value,
+}
+
 pub(crate) struct SearchSinkSpec {
     product: &'static str,
     url: reqwest::Url,
@@ -47,6 +59,20 @@ pub(crate) struct SearchSinkSpec {
     properties: Value,
 }
 
+/// The value of the header.
+fn authorization(options: &mut OptionReader<'_>) -> Result<Option<String>> {
+    match (options.text("username"), options.text("password"), options.text("api_key")) {
+        (Some(user), Some(password), None) => {
+            let login = eddyline_formats::to_base64(format!("{user}:{password}").as_bytes());
+            Ok(Some(format!("Basic {login}")))
+        }
+        (None, None, key) => Ok(key.map(|key| format!("ApiKey {}", key.trim()))),
+        _ => Err(refused(
+            "give options \"username\" and \"password\" together, or \"api_key\" alone",
+        )),
+    }
+}
+
 impl SearchSinkSpec {
     pub fn parse(spec: &ConnectorSpec) -> Result<Self> {
         let mut options = OptionReader::new(&spec.options);
@@ -56,24 +82,11 @@ impl SearchSinkSpec {
             options.required("url", "a URL such as 'https://host:9200'")?,
             HTTP_SCHEMES,
         )?;
-        let authorization =
-            match (options.text("username"), options.text("password"), options.text("api_key")) {
-                (Some(user), Some(password), None) => Some(format!(
-                    "Basic {}",
-                    eddyline_formats::to_base64(format!("{user}:{password}").as_bytes())
-                )),
-                (None, None, key) => key.map(|key| format!("ApiKey {}", key.trim())),
-                _ => {
-                    return Err(refused(
-                        "give options \"username\" and \"password\" together, or \"api_key\" alone",
-                    ));
-                }
-            };
         let parsed = SearchSinkSpec {
             product: if spec.connector == "opensearch" { "OpenSearch" } else { "Elasticsearch" },
             certificates: TlsCertificates::parse_for(&mut options, url.scheme() == "https")?,
             url,
-            authorization,
+            authorization: authorization(&mut options)?,
             timeout: options.timeout("timeout", 60)?,
             is_upsert: is_upsert(spec)?,
             has_key: is_upsert(spec)? || spec.options.contains_key("primary_key"),
@@ -113,6 +126,10 @@ impl SearchSinkSpec {
                 spec.columns[at].name
             ))
             .with_detail("A change of its value would otherwise leave the old document behind."));
+        }
+        if !parsed.is_upsert {
+            // It only says which guarantee is asked for.
+            options.flag("exactly_once", true)?;
         }
         options.finish(&format!("connector \"{}\"", spec.connector)).map(|()| parsed)
     }
@@ -157,12 +174,18 @@ impl SearchClient {
     }
 
     async fn request(&self, method: Method, path: &[&str], body: Vec<u8>) -> Result<HttpResponse> {
+        self.send(method, path, &[], body).await
+    }
+
+    async fn send(
+        &self,
+        method: Method,
+        path: &[&str],
+        parameters: &[(&str, &str)],
+        body: Vec<u8>,
+    ) -> Result<HttpResponse> {
         let is_bulk = path.last() == Some(&"_bulk");
-        let request = self.http.request(
-            method,
-            path,
-            if is_bulk { &[("filter_path", "error,items.*.status,items.*.error")] } else { &[] },
-        );
+        let request = self.http.request(method, path, parameters);
         let request = request.header(
             "content-type",
             if is_bulk { "application/x-ndjson" } else { "application/json" },
@@ -185,7 +208,7 @@ impl SearchClient {
 
     /// The fields of an index. Behind an alias or a data stream, the last index is the one that is
     /// written.
-    async fn fields(&self, index: &str) -> Result<Option<Value>> {
+    async fn fields(&self, index: &str) -> Result<Option<IndexMapping>> {
         let response = self.request(Method::GET, &[index, "_mapping"], Vec::new()).await?;
         let found = response.json();
         if self.spec.is_upsert
@@ -197,15 +220,19 @@ impl SearchClient {
                  behind"
             )));
         }
-        match found.as_object().and_then(|indexes| indexes.values().next_back()?.get("mappings")) {
+        let last = found.as_object().and_then(|indexes| indexes.iter().next_back());
+        let mapping = last.and_then(|(index, of)| {
+            Some(IndexMapping { index: index.clone(), fields: of.get("mappings")?.clone() })
+        });
+        match mapping {
             None if found["error"]["type"] == "index_not_found_exception" => Ok(None),
-            mappings => mappings.cloned().map(Some).ok_or_else(|| self.failure(&response)),
+            mapping => mapping.map(Some).ok_or_else(|| self.failure(&response)),
         }
     }
 
     /// Creates an index if need be, and adds the columns that its mapping lacks. An index template
     /// goes first. Returns the mapping.
-    async fn prepare(&self, index: &str) -> Result<Value> {
+    async fn prepare(&self, index: &str) -> Result<IndexMapping> {
         let known = match self.fields(index).await? {
             Some(known) => known,
             None => {
@@ -217,13 +244,13 @@ impl SearchClient {
                 self.fields(index).await?.ok_or_else(|| self.failure(&created))?
             }
         };
-        if self.spec.has_key && known["_data_stream_timestamp"]["enabled"] == true {
+        if self.spec.has_key && known.fields["_data_stream_timestamp"]["enabled"] == true {
             return Err(refused(format!(
                 "\"{index}\" is a data stream, which needs type = 'append-only' without \
                  primary_key"
             )));
         }
-        let Some(missing) = mapping::missing(&self.spec.properties, &known)? else {
+        let Some(missing) = mapping::missing(&self.spec.properties, &known.fields)? else {
             return Ok(known);
         };
         let added = self
@@ -258,7 +285,7 @@ pub(crate) struct SearchWriter {
     /// This sink has sent no change from this position on.
     sent_end: i64,
     /// By index, with the time at which it was read.
-    mappings: BTreeMap<String, (Value, clock::Instant)>,
+    mappings: BTreeMap<String, (IndexMapping, clock::Instant)>,
 }
 
 impl SearchWriter {
@@ -269,6 +296,17 @@ impl SearchWriter {
             sink,
             mappings: BTreeMap::new(),
         })
+    }
+
+    /// Notes a document that is stored elsewhere than its later changes will look for it.
+    fn check_address(&self, action: &BulkAction, item: &Value) {
+        let stored = ["_index", "_id"].map(|name| item[name].as_str());
+        let is_moved =
+            stored.iter().zip(&action.address).any(|(at, own)| at.is_some_and(|at| at != own));
+        let is_indexed = item["error"].is_null() && item["failure_store"].is_null();
+        if self.client.spec.is_upsert && is_moved && is_indexed {
+            self.sink.guarantee.observe(guarantee::moved_documents("an ingest pipeline"));
+        }
     }
 
     /// Status 200 says nothing of the items.
@@ -298,7 +336,12 @@ impl SearchWriter {
         for (action, item) in actions.iter().zip(items) {
             let item = item.as_object().and_then(|item| item.values().next()).unwrap_or(item);
             let error = &item["error"];
+            self.check_address(action, item);
             match item["status"].as_u64() {
+                Some(200..300) if item["failure_store"] == "used" => rejected.push((
+                    action.row,
+                    rejection("the document could not be indexed, and is in the failure store"),
+                )),
                 Some(409)
                     if stored_version(error)
                         > Some(self.sink.version_at(self.sent_end, actions::VERSION_STEP)) =>
@@ -370,7 +413,10 @@ impl SinkWriter for SearchWriter {
                 count += 1;
             }
             let bytes = body.len();
-            let response = self.client.request(Method::POST, &["_bulk"], body).await?;
+            let response = self
+                .client
+                .send(Method::POST, &["_bulk"], &[("filter_path", BULK_MEMBERS)], body)
+                .await?;
             match response.status.as_u16() {
                 413 if count > 1 => limit = bytes / 2,
                 413 => {
@@ -404,8 +450,17 @@ pub(super) const SEARCH_ENGINE: Connector = Connector {
         "api_key",
         "ssl.",
         "timeout",
+        "exactly_once",
         "batch_num_messages",
         "batch_size_kb",
     ],
+    delivery: |spec, _| guarantee::delivery(spec),
+    inspect_sink: Some(Inspection {
+        run: |peer| Box::pin(guarantee::inspect(peer)),
+        repeats: true,
+    }),
+    open_target: Some(|params| {
+        Box::pin(async { Ok(Box::new(target::SearchTarget::open(params)?) as _) })
+    }),
     ..EMPTY_CONNECTOR
 };

@@ -8,9 +8,7 @@ use crate::steps::create::{create_on_nodes, new_relation};
 use eddyline_env::random;
 use eddyline_protocol::plan::{SinkMode, SinkNode};
 use eddyline_protocol::staging::StagingOwner;
-use eddyline_protocol::{
-    Catalog, ColumnDef, FragmentGraph, FragmentHead, JobStatus, OperatorKind, Relation,
-};
+use eddyline_protocol::{Catalog, ColumnDef, FragmentGraph, FragmentHead, JobStatus, Relation};
 use eddyline_raft_meta::command::NewRelation;
 use eddyline_serving::{CancelToken, QueryRun};
 use eddyline_session::outcome::Notice;
@@ -24,12 +22,6 @@ use eddyline_types::{Error, ObjectId, Result};
 use futures::TryStreamExt;
 use std::sync::Arc;
 
-fn sink_node(graph: &FragmentGraph) -> Option<&SinkNode> {
-    graph
-        .operators()
-        .find_map(|kind| if let OperatorKind::Sink(sink) = kind { Some(&**sink) } else { None })
-}
-
 /// Whether the target of a sink takes the keys of another plan for the same ones. True without a sink.
 pub(super) fn has_same_identity(old: &FragmentGraph, new: &FragmentGraph) -> bool {
     let identity = |sink: &SinkNode| {
@@ -41,7 +33,7 @@ pub(super) fn has_same_identity(old: &FragmentGraph, new: &FragmentGraph) -> boo
         };
         Vec::from_iter(sink.key.iter().map(|at| sink.spec.columns.get(*at).map(of_column)))
     };
-    sink_node(old).map(identity) == sink_node(new).map(identity)
+    old.sink().map(identity) == new.sink().map(identity)
 }
 
 /// The warning for a successor that writes to the same target under other keys.
@@ -51,7 +43,7 @@ pub(super) fn other_keys_warning(
     new: &CreateRelation,
 ) -> Option<Notice> {
     let graph = &catalog.jobs.get(&old.id.into())?.graph;
-    let has_other_keys = !sink_node(graph)?.key.is_empty()
+    let has_other_keys = !graph.sink()?.key.is_empty()
         && !has_same_identity(graph, new.graph.as_ref()?)
         && eddyline_connect::has_same_target(old.spec()?, new.relation.spec()?);
     has_other_keys.then(|| {
@@ -88,11 +80,11 @@ impl SinkSuccession {
                     && !sink.key.is_empty()
                     && sink.key.iter().all(|at| *at < sink.spec.columns.len())
             };
-            sink_node(graph).is_some_and(has_key)
+            graph.sink().is_some_and(has_key)
                 && !graph.fragments.iter().any(|of| matches!(of.head, FragmentHead::Source { .. }))
                 && graph.external_calls().next().is_none()
         };
-        let [Some(before), Some(after)] = graphs.map(sink_node) else { return None };
+        let [Some(before), Some(after)] = graphs.map(FragmentGraph::sink) else { return None };
         let changed_key = |(old, new): (&usize, &usize)| {
             let [from, to] =
                 [&before.spec.columns[*old], &after.spec.columns[*new]].map(|of| &of.ty.data_type);

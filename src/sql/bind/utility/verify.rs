@@ -1,9 +1,16 @@
 //! VERIFY MATERIALIZED VIEW: the rows in which a view differs from what its query gives now,
-//! computed by the batch engine from the same snapshot.
+//! computed by the batch engine from the same snapshot. VERIFY SINK binds its query here too.
 
 use crate::bind::{Binder, query};
-use crate::statement::{BoundStatement, ParsedStatement};
-use eddyline_protocol::{Fragment, FragmentHead, RelationKind};
+use crate::parse::StatementTree;
+use crate::statement::{
+    AdminCommand, BoundStatement, ParsedStatement, SelectQuery, SinkVerification,
+};
+use eddyline_protocol::plan::SinkMode;
+use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
+use eddyline_protocol::{
+    Fragment, FragmentGraph, FragmentHead, OperatorKind, Relation, RelationKind,
+};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{Ident, ObjectName, Spanned, Statement};
 
@@ -11,10 +18,25 @@ use sqlparser::ast::{Ident, ObjectName, Spanned, Statement};
 pub(crate) const DEFINITION: &str = "\u{1}definition";
 
 impl ParsedStatement {
-    /// Whether it is VERIFY MATERIALIZED VIEW, which evaluates the rows of the view's inputs.
+    /// Whether it is VERIFY of a view or sink, which evaluates the rows of its inputs.
     pub fn recomputes_view(&self) -> bool {
-        matches!(self.tree, crate::parse::StatementTree::Verify { .. })
+        matches!(self.tree, StatementTree::Verify { .. } | StatementTree::VerifySink { .. })
     }
+}
+
+fn quoted(name: &str) -> String {
+    Ident::with_quote('"', name.replace('"', "\"\"")).to_string()
+}
+
+fn bind_text(binder: &Binder<'_>, text: &str) -> Result<SelectQuery> {
+    let Some(StatementTree::Sql(statement)) = crate::parse::parse(text)?.pop().map(|p| p.tree)
+    else {
+        return Err(Error::internal("a query was expected"));
+    };
+    let Statement::Query(query) = *statement else {
+        return Err(Error::internal("a query was expected"));
+    };
+    query::bind_select(binder, &query)
 }
 
 /// `difference` is `missing` for rows that the view lacks, `extra` for those that it should not
@@ -44,7 +66,6 @@ pub fn bind_verify(binder: &Binder<'_>, name: &ObjectName) -> Result<BoundStatem
         )
         .with_detail("Its rows depend on when its input arrived, which a query cannot repeat."));
     }
-    let quoted = |name: &str| Ident::with_quote('"', name.replace('"', "\"\"")).to_string();
     let columns: Vec<String> =
         view.columns.iter().filter(|c| !c.hidden).map(|c| quoted(&c.name)).collect();
     let listed = |item: fn(usize, &String) -> String| {
@@ -69,12 +90,66 @@ pub fn bind_verify(binder: &Binder<'_>, name: &ObjectName) -> Result<BoundStatem
         listed(|at, name| format!(", d.c{at} AS {name}")),
         numbered.strip_prefix(',').unwrap_or("()"),
     );
-    let parsed = crate::parse::parse(&text)?.pop().map(|p| p.tree);
-    let Some(crate::parse::StatementTree::Sql(statement)) = parsed else {
-        return Err(Error::internal("a query was expected"));
+    Ok(BoundStatement::Query(Box::new(bind_text(binder, &text)?)))
+}
+
+/// Why a batch query cannot repeat a sink's job.
+fn obstacle(binder: &Binder<'_>, sink: &Relation, graph: &FragmentGraph) -> Option<&'static str> {
+    let catalog = binder.context.catalog;
+    let of_fragment = |fragment: &Fragment| match fragment.head {
+        FragmentHead::Source { .. } => Some("reads a source"),
+        FragmentHead::TemporalJoin(_) => Some("has a temporal join"),
+        _ => fragment.chain.iter().find_map(|node| match node.kind {
+            OperatorKind::Embed(_) | OperatorKind::FunctionCall(_) => {
+                Some("calls a model, or a function in another language")
+            }
+            _ if node.kind.name() == "EmitOnClose" => Some("has EMIT ON WINDOW CLOSE"),
+            _ => None,
+        }),
     };
-    let Statement::Query(differences) = *statement else {
-        return Err(Error::internal("a query was expected"));
+    let mut inputs =
+        Vec::from_iter(sink.depends_on.iter().filter(|id| Some(**id) != sink.target_table()));
+    while let Some(id) = inputs.pop() {
+        match catalog.relations.get(id) {
+            Some(input) if input.time.retention_seconds.is_some() => {
+                return Some("reads a table whose rows expire");
+            }
+            Some(view) if view.kind() == RelationKind::View => inputs.extend(&view.depends_on),
+            _ => {}
+        }
+    }
+    graph.fragments.iter().find_map(of_fragment)
+}
+
+/// Checks that a sink keeps one row for each key, and binds its query.
+pub fn bind_verify_sink(
+    binder: &Binder<'_>,
+    name: &ObjectName,
+    repairs: bool,
+) -> Result<BoundStatement> {
+    let qualified = binder.qualified(name)?;
+    let sink = binder.find(&qualified).ok_or_else(|| binder.unknown_relation(&qualified))?;
+    let job = binder.context.catalog.jobs.get(&sink.id.into());
+    let Some((job, node)) = job.and_then(|job| Some((job, job.graph.sink()?))) else {
+        let message = format!("\"{}\" is not a sink", sink.name);
+        return Err(Error::user(SqlState::WRONG_OBJECT_TYPE, message));
     };
-    Ok(BoundStatement::Query(Box::new(query::bind_select(binder, &differences)?)))
+    binder.check_owner(&PrivilegeObject::Relation(sink.id))?;
+    if let Some(table) = sink.target_table() {
+        binder.check_privilege(Privilege::Select, &PrivilegeObject::Relation(table))?;
+    }
+    let mode = node.log.as_ref().map(|log| log.mode).filter(|_| !node.key.is_empty());
+    if !matches!(mode, Some(SinkMode::Upserts | SinkMode::Appends)) {
+        return Err(Error::unsupported("VERIFY SINK needs a sink that upserts by key"));
+    }
+    if let Some(obstacle) = obstacle(binder, sink, &job.graph) {
+        let message = format!("VERIFY SINK is not supported for a sink that {obstacle}");
+        return Err(Error::unsupported(message)
+            .with_hint("Put its query into a materialized view, and create the sink from that."));
+    }
+    let definition = quoted(&format!("{}{DEFINITION}", sink.name));
+    let text = format!("SELECT * FROM {}.{definition}", quoted(&sink.schema_name));
+    let verification =
+        SinkVerification { sink: sink.clone(), query: bind_text(binder, &text)?, repairs };
+    Ok(BoundStatement::Admin(AdminCommand::VerifySink(Box::new(verification))))
 }

@@ -121,6 +121,7 @@ impl CdcSourceOptions {
                 DatabaseLogin::parse(&mut options, DatabaseDialect::MySql, names)?,
             ),
         };
+        options.flag(eddyline_protocol::cdc::DROP_WITH_TABLES, false)?;
         if !options.flag("transactional", true)? {
             return Err(invalid(
                 "transactional",

@@ -1,10 +1,12 @@
 //! MongoDB's connection strings.
 
+use crate::connectors::database::login::CONNECT_TIMEOUT;
 use crate::connectors::database::login::DatabaseLogin;
 use crate::network::tls::{TlsCertificates, TlsMode};
 use crate::options::{OptionReader, invalid, percent_decoded, refused};
 use eddyline_types::{Error, Result};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 const URL: &str = "mongodb.url";
 /// Parameters about writes and connection pools, which do not apply to a source. Atlas puts some of
@@ -40,6 +42,9 @@ pub(crate) struct MongoAddress {
     pub(super) default_database: Option<String>,
     pub(super) mechanism: Option<MongoMechanism>,
     pub(super) application: String,
+    /// How long a primary is looked for, and how long one member may take to answer.
+    pub(super) selection_timeout: Duration,
+    pub(super) connect_timeout: Duration,
 }
 
 pub(super) fn host_and_port(text: &str) -> Option<(String, u16)> {
@@ -89,7 +94,19 @@ impl MongoAddress {
             (_, _, Some(true)) => TlsMode::VerifyCa,
             _ => TlsMode::VerifyFull,
         };
+        let is_direct = flag("directconnection")?.unwrap_or(false);
+        // 0 stands for the default.
+        let mut timeout = |name: &str| {
+            let millis = given.remove(name).map(|value| value.parse::<u32>().map_err(|_| wrong()));
+            Ok::<_, Error>(
+                millis.transpose()?.filter(|of| *of > 0).map(|of| Duration::from_millis(of.into())),
+            )
+        };
+        let socket_timeout =
+            timeout("sockettimeoutms")?.map_or(60, |of| of.as_secs().clamp(1, 86_400));
         let address = MongoAddress {
+            selection_timeout: timeout("serverselectiontimeoutms")?.unwrap_or_default(),
+            connect_timeout: timeout("connecttimeoutms")?.unwrap_or(CONNECT_TIMEOUT),
             hosts: hosts
                 .split(',')
                 .map(host_and_port)
@@ -97,7 +114,7 @@ impl MongoAddress {
                 .filter(|_| !has_srv || !hosts.contains([',', ':']))
                 .ok_or_else(wrong)?,
             has_srv,
-            is_direct: flag("directconnection")?.unwrap_or(false),
+            is_direct,
             replica_set: given.remove("replicaset"),
             auth_source: given.remove("authsource"),
             default_database: Some(percent_decoded(path)).filter(|name| !name.is_empty()),
@@ -143,7 +160,7 @@ impl MongoAddress {
                 .to_owned(),
             tls,
             certificates: TlsCertificates::parse_for(options, tls != TlsMode::Disabled)?,
-            timeout: options.timeout("timeout", 60)?,
+            timeout: options.timeout("timeout", socket_timeout)?,
         };
         Ok((address, login))
     }

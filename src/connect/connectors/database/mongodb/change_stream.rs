@@ -9,6 +9,7 @@ use crate::connectors::database::cdc::contract::{LogSender, TransactionEffects};
 use crate::connectors::database::cdc::spool::{PacketLayout, PacketSpool};
 use bson::raw::{RawArrayBuf, RawBsonRef, RawDocument, RawDocumentBuf, cstr};
 use bson::rawdoc;
+use eddyline_env::clock;
 use eddyline_formats::changes::record;
 use eddyline_types::{Error, Result, SqlState};
 use std::convert::Infallible;
@@ -17,6 +18,7 @@ use std::sync::Arc;
 /// Progress past other collections' changes shows only after this wait, and a snapshot's chunk
 /// waits for that.
 const WAIT_MS: i32 = 100;
+const ROLE_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
 /// The server's limit on a reply is 16 KiB above that on a document. This leaves 4 KiB for an
 /// event's small members.
 const MAX_EVENT_BYTES: i32 = (16 << 20) + (12 << 10);
@@ -159,8 +161,13 @@ impl ChangeStream {
 
     pub async fn run(mut self, sender: LogSender<OplogStep>) -> Result<Infallible> {
         let mut open: Option<(OplogStep, PacketSpool, TransactionEffects)> = None;
-        let mut reported = self.start;
+        let (mut reported, mut checked_at) = (self.start, clock::now());
         loop {
+            // A stream survives a step-down, and then has only what its member replicates.
+            if checked_at.elapsed() > ROLE_CHECK_INTERVAL {
+                self.client.check_role().await?;
+                checked_at = clock::now();
+            }
             let mut is_empty = true;
             for event in batch(&self.reply)? {
                 let event = ChangeEventFields::parse(event?)?;

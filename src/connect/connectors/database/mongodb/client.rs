@@ -4,12 +4,12 @@ use super::address::{MongoAddress, MongoMechanism, host_and_port};
 use super::scram::ScramClient;
 use super::srv;
 use crate::connectors::database::cdc::contract::{gap, not_ready};
-use crate::connectors::database::login::{CONNECT_TIMEOUT, DatabaseLogin, connection_failed};
+use crate::connectors::database::login::{DatabaseLogin, connection_failed};
 use crate::network::tls::ClientSocket;
 use bson::raw::{RawBinaryRef, RawDocument, RawDocumentBuf, cstr};
 use bson::rawdoc;
 use eddyline_env::clock;
-use eddyline_types::{Error, Result, SqlState};
+use eddyline_types::{Error, ErrorKind, Result, SqlState};
 use futures::future::BoxFuture;
 use std::io;
 use std::time::Duration;
@@ -24,6 +24,7 @@ const MAX_MESSAGE_BYTES: usize = 48_000_000;
 const MIN_WIRE_VERSION: i32 = 17;
 /// The most members of a replica set, and as many seeds.
 const MAX_HOSTS: usize = 100;
+const SELECTION_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) fn malformed(error: bson::error::Error) -> Error {
     Error::user(SqlState("08P01"), format!("MongoDB sent an unexpected document: {error}"))
@@ -73,11 +74,33 @@ pub(super) struct MongoClient {
     socket: Box<dyn ClientSocket>,
     name: String,
     timeout: Duration,
+    is_direct: bool,
 }
 
 impl MongoClient {
-    /// Asks the seeds, and the members that they name, until one is the primary.
     pub async fn connect(address: &MongoAddress, login: &DatabaseLogin) -> Result<Self> {
+        let deadline = clock::now() + address.selection_timeout;
+        loop {
+            match Box::pin(Self::find_primary(address, login)).await {
+                Err(error) if error.kind() == ErrorKind::Unavailable && clock::now() < deadline => {
+                    clock::sleep(SELECTION_INTERVAL).await
+                }
+                found => return found,
+            }
+        }
+    }
+
+    /// Fails unless the member is still the primary, or was named directly. Returns its reply.
+    pub async fn check_role(&mut self) -> Result<RawDocumentBuf> {
+        let hello = self.command("admin", rawdoc! { "hello": 1 }).await?;
+        if self.is_direct || hello.get_bool("isWritablePrimary").unwrap_or(false) {
+            return Ok(hello);
+        }
+        Err(connection_failed(format!("{} is no longer the primary", self.name)))
+    }
+
+    /// Asks the seeds, and the members that they name, until one is the primary.
+    async fn find_primary(address: &MongoAddress, login: &DatabaseLogin) -> Result<Self> {
         let mut address = if address.has_srv {
             srv::resolve(&srv::system_name_servers(), address).await?
         } else {
@@ -91,7 +114,7 @@ impl MongoClient {
         let mut failure = None;
         for at in 0..MAX_HOSTS {
             let Some((host, port)) = address.hosts.get(at) else { break };
-            let greeted = Self::greet(login, (host, *port), &address.application, &source).await;
+            let greeted = Self::greet(login, (host, *port), &address, &source).await;
             let Ok((mut client, hello)) = greeted.map_err(|error| failure = Some(error)) else {
                 continue;
             };
@@ -117,7 +140,7 @@ impl MongoClient {
     async fn greet(
         login: &DatabaseLogin,
         (host, port): (&str, u16),
-        application: &str,
+        address: &MongoAddress,
         source: &str,
     ) -> Result<(Self, RawDocumentBuf)> {
         let name = format!("{host}:{port}");
@@ -127,14 +150,19 @@ impl MongoClient {
                 .secure(login.tls, host, TcpStream::connect((host, port)).await?)
                 .await
         };
-        let socket = clock::timeout(CONNECT_TIMEOUT, opening)
+        let socket = clock::timeout(address.connect_timeout, opening)
             .await
             .unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()));
         let socket = socket
             .map_err(|error| connection_failed(format!("connection to {name} failed: {error}")))?;
-        let mut client = MongoClient { socket, name, timeout: CONNECT_TIMEOUT };
+        let mut client = MongoClient {
+            socket,
+            name,
+            timeout: address.connect_timeout,
+            is_direct: address.is_direct,
+        };
         let driver = rawdoc! { "name": "eddyline", "version": env!("CARGO_PKG_VERSION") };
-        let mut hello = rawdoc! { "hello": 1, "client": { "application": { "name": application }, "driver": driver, "os": { "type": std::env::consts::OS } } };
+        let mut hello = rawdoc! { "hello": 1, "client": { "application": { "name": address.application.as_str() }, "driver": driver, "os": { "type": std::env::consts::OS } } };
         if !login.user.is_empty() {
             hello.append(cstr!("saslSupportedMechs"), format!("{source}.{}", login.user));
         }

@@ -5,7 +5,7 @@
 //! whole document.
 
 use super::client::malformed;
-use super::values::{elements, write_array, write_json, write_text};
+use super::values::{JsonUsage, elements, write_array, write_json, write_text};
 use crate::connectors::database::TableName;
 use crate::connectors::database::cdc::contract::{CdcPacket, SourceColumn};
 use crate::connectors::database::cdc::events::ImageKind;
@@ -173,7 +173,9 @@ fn write_value(
         at_path(document, &column.name)?
     };
     match (value, kind) {
-        (Some(value), JSON) => write_json(out, value, is_key, 0)?,
+        (Some(value), JSON) => {
+            write_json(out, value, if is_key { JsonUsage::Key } else { JsonUsage::Column }, 0)?
+        }
         (None | Some(RawBsonRef::Null | RawBsonRef::Undefined), _) => return Ok(false),
         (Some(RawBsonRef::Array(items)), ARRAY | JSON_ARRAY | BYTES_ARRAY) => {
             write_array(out, items, kind == JSON_ARRAY, kind == BYTES_ARRAY, 0)?
@@ -182,7 +184,7 @@ fn write_value(
         (Some(value), _) if is_key && is_number(value) != (kind == NUMBER) => {
             out.extend_from_slice(INVALID);
             out.extend_from_slice(b"the key column needs another type, such as JSONB, for _id ");
-            write_json(out, value, true, 0)?;
+            write_json(out, value, JsonUsage::Key, 0)?;
         }
         (Some(value), _) => write_text(out, value, kind == BYTES)?,
     }

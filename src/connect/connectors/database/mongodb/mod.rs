@@ -69,7 +69,7 @@ impl MongoSource {
     /// The last write, and the last that a majority has. Only that one is in change streams and
     /// snapshots.
     async fn last_writes(&mut self) -> Result<[ClusterTime; 2]> {
-        let hello = self.client.command("admin", rawdoc! { "hello": 1 }).await?;
+        let hello = self.client.check_role().await?;
         let time = |name: &str| {
             hello
                 .get_document("lastWrite")
@@ -77,7 +77,12 @@ impl MongoSource {
                 .ok()
                 .map(ClusterTime::from)
         };
-        let both = time("opTime").zip(time("majorityOpTime").filter(|time| time.0 > 0));
+        // A secondary hears of the primary's time even while it replicates nothing.
+        let gossip =
+            hello.get_document("$clusterTime").and_then(|of| of.get_timestamp("clusterTime"));
+        let gossip = gossip.ok().filter(|_| !hello.get_bool("isWritablePrimary").unwrap_or(false));
+        let last = time("opTime").max(gossip.map(ClusterTime::from));
+        let both = last.zip(time("majorityOpTime").filter(|time| time.0 > 0));
         both.map(Into::into)
             .ok_or_else(|| self.options.login.unreachable("the replica set has no majority yet"))
     }

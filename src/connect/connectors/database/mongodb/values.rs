@@ -47,14 +47,24 @@ fn is_whole(decimal: &str) -> bool {
     integer.parse::<i64>().is_ok() && fraction.bytes().all(|digit| digit == b'0')
 }
 
-/// In a key, whole numbers of all types are written alike, since MongoDB takes them for equal.
+/// What JSON is written for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum JsonUsage {
+    Text,
+    /// Whole numbers of all types are written alike, since MongoDB takes them for equal.
+    Key,
+    /// `jsonb` cannot hold U+0000, so a string with one is written as its bytes.
+    Column,
+}
+
 pub(super) fn write_json(
     out: &mut Vec<u8>,
     value: RawBsonRef<'_>,
-    is_key: bool,
+    usage: JsonUsage,
     depth: usize,
 ) -> Result<()> {
     use RawBsonRef as B;
+    let is_key = usage == JsonUsage::Key;
     match value {
         _ if depth > MAX_DEPTH => {
             return Err(std::io::Error::other("a document is nested too deeply").into());
@@ -69,10 +79,14 @@ pub(super) fn write_json(
                     put_json(out, name.as_str());
                     out.push(b':');
                 }
-                write_json(out, value, is_key, depth + 1)?;
+                write_json(out, value, usage, depth + 1)?;
             }
             out.push(if is_object { b'}' } else { b']' });
         }
+        B::String(text) if usage == JsonUsage::Column && text.contains('\0') => put(
+            out,
+            json!({ "$binary": { "base64": to_base64(text.as_bytes()), "subType": "00" } }),
+        ),
         B::String(text) => put_json(out, text),
         B::Int32(number) => put_json(out, &number),
         B::Int64(number) => put_json(out, &number),
@@ -117,7 +131,7 @@ pub(super) fn write_json(
         B::JavaScriptCode(code) => put(out, json!({ "$code": code })),
         B::JavaScriptCodeWithScope(code) => {
             put(out, format_args!(r#"{{"$code":{},"$scope":"#, json!(code.code)));
-            write_json(out, code.scope.into(), is_key, depth + 1)?;
+            write_json(out, code.scope.into(), usage, depth + 1)?;
             out.push(b'}');
         }
         B::Symbol(name) => put(out, json!({ "$symbol": name })),
@@ -169,10 +183,11 @@ pub(super) fn write_text(out: &mut Vec<u8>, value: RawBsonRef<'_>, is_bytea: boo
                     if time.year() < 1 { " BC" } else { "" }
                 ),
             ),
-            None => write_json(out, value, false, 0)?,
+            None => write_json(out, value, JsonUsage::Text, 0)?,
         },
         // Shells store whole numbers as doubles, and an integer column takes those.
-        _ => write_json(out, value, matches!(value, B::Double(_)), 0)?,
+        B::Double(_) => write_json(out, value, JsonUsage::Key, 0)?,
+        _ => write_json(out, value, JsonUsage::Text, 0)?,
     }
     Ok(())
 }
@@ -196,7 +211,7 @@ pub(super) fn write_array(
             item => {
                 let mut text = Vec::new();
                 if is_json {
-                    write_json(&mut text, item, false, 0)
+                    write_json(&mut text, item, JsonUsage::Column, 0)
                 } else {
                     write_text(&mut text, item, is_bytea)
                 }?;

@@ -5,7 +5,9 @@
 //! outcome, the position is read back before anything is sent.
 
 mod changes;
+pub(crate) mod guarantee;
 mod options;
+pub(crate) mod read_back;
 mod references;
 mod spellings;
 mod statements;
@@ -30,6 +32,30 @@ const BATCH_ROWS: usize = 1 << 15;
 enum TargetConnection {
     Postgres(postgres::PostgresClient),
     MySql(mysql::MySqlClient),
+}
+
+impl TargetConnection {
+    async fn connect(options: &TargetOptions) -> Result<Self> {
+        Ok(match options.dialect {
+            DatabaseDialect::Postgres => TargetConnection::Postgres(
+                postgres::PostgresClient::connect_unconfigured(&options.login, false).await?,
+            ),
+            DatabaseDialect::MySql => {
+                TargetConnection::MySql(mysql::MySqlClient::connect(&options.login).await?)
+            }
+        })
+    }
+
+    fn is_mariadb(&self) -> bool {
+        matches!(self, TargetConnection::MySql(client) if client.is_mariadb)
+    }
+
+    async fn query(&mut self, sql: &str) -> Result<TextRows> {
+        match self {
+            TargetConnection::Postgres(client) => client.query(sql).await,
+            TargetConnection::MySql(client) => client.query(sql).await,
+        }
+    }
 }
 
 /// A connection to a sink's target.
@@ -88,16 +114,8 @@ impl DatabaseWriter {
 
     async fn connect(spec: &ConnectorSpec, name: String) -> Result<Self> {
         let options = TargetOptions::parse(spec)?;
-        let connection = match options.dialect {
-            DatabaseDialect::Postgres => TargetConnection::Postgres(
-                postgres::PostgresClient::connect_unconfigured(&options.login, false).await?,
-            ),
-            DatabaseDialect::MySql => {
-                TargetConnection::MySql(mysql::MySqlClient::connect(&options.login).await?)
-            }
-        };
-        let is_mariadb =
-            matches!(&connection, TargetConnection::MySql(client) if client.is_mariadb);
+        let connection = TargetConnection::connect(&options).await?;
+        let is_mariadb = connection.is_mariadb();
         let statements = SinkSqlBuilder {
             options,
             columns: spec.columns.clone(),
@@ -126,10 +144,7 @@ impl DatabaseWriter {
     }
 
     async fn query(&mut self, sql: &str) -> Result<TextRows> {
-        match &mut self.connection {
-            TargetConnection::Postgres(client) => client.query(sql).await,
-            TargetConnection::MySql(client) => client.query(sql).await,
-        }
+        self.connection.query(sql).await
     }
 
     async fn prepare_target(&mut self) -> Result<()> {
