@@ -4,6 +4,7 @@ import pytest
 
 from harness import start_for_fixture, until
 from harness.engines import ClickHouse, PasswordProxy
+from harness.guarantees import expect_guarantee
 
 pytestmark = pytest.mark.cluster_nightly
 
@@ -218,3 +219,65 @@ def test_equal_keys_computed_columns_and_partitions(server, clickhouse, proxy):
         "UPDATE t SET id = 1.00, x = '3' WHERE id = 1",
     )
     until(lambda: clickhouse.rows("SELECT id, n FROM t FINAL"), [("1", 3)])
+
+
+def lose_first_reply(proxy):
+    lost = []
+
+    def intercept(body, forward):
+        response = forward()
+        if body.startswith(b"INSERT INTO `default`.`t` ") and not lost:
+            return lost.append(response)
+        return response
+
+    proxy.intercept = intercept
+    return lost
+
+
+def test_a_retry_reaches_a_materialized_view_once_or_create_warns(
+    server, clickhouse, proxy
+):
+    for statement in [
+        f"CREATE TABLE t (id Int32) {APPENDED}",
+        "CREATE OR REPLACE TABLE copies (id Int32) ENGINE = MergeTree ORDER BY id",
+        "CREATE MATERIALIZED VIEW copying TO copies AS SELECT id FROM t",
+    ]:
+        clickhouse.run(statement)
+    server.run("CREATE TABLE t (id INT) APPEND ONLY")
+    assert 'materialized view "copying"' in server.notices(sink(proxy))
+    expect_guarantee(server, "s", "at least once", "copying", is_weakened=True)
+    clickhouse.run(
+        "ALTER TABLE copies MODIFY SETTING non_replicated_deduplication_window = 100"
+    )
+    server.restart()
+    expect_guarantee(server, "s", "exactly once")
+    lost = lose_first_reply(proxy)
+    server.run("INSERT INTO t SELECT generate_series(1, 100)", "FLUSH")
+    server.expect("SELECT delivered, backlog FROM eddy_catalog.sinks", [("100", "0")])
+    assert (len(lost), clickhouse.rows("SELECT count() FROM copies")) == (1, [(100,)])
+    clickhouse.run("DROP VIEW copying SYNC")
+
+
+def test_versions_of_another_writer_that_hide_ours_are_named(server, clickhouse, proxy):
+    clickhouse.run(
+        "CREATE TABLE t (id Int32, version UInt64, is_deleted UInt8) ENGINE = ReplacingMergeTree(version, is_deleted) ORDER BY id"
+    )
+    server.run(
+        "CREATE TABLE t (id INT PRIMARY KEY)",
+        sink(proxy, "type = 'upsert', primary_key = 'id'"),
+    )
+    expect_guarantee(server, "s", "idempotent")
+    clickhouse.run(
+        "INSERT INTO t VALUES (1, toUnixTimestamp64Nano(now64(9) + INTERVAL 1 SECOND), 0)"
+    )
+    server.restart()
+    expect_guarantee(server, "s", "best effort", "another writer", is_weakened=True)
+
+
+def test_a_timestamp_keeps_its_wall_time(server, clickhouse, proxy):
+    clickhouse.run(f"CREATE TABLE t (at DateTime('America/New_York')) {APPENDED}")
+    server.run("CREATE TABLE t (at TIMESTAMP) APPEND ONLY", sink(proxy))
+    # The clocks skip the second one.
+    server.run("INSERT INTO t VALUES ('2026-03-01 02:00'), ('2026-03-08 02:30')")
+    server.expect(server.errors("s", "kind"), [("sink",)])
+    until(lambda: clickhouse.rows("SELECT at FROM t"), [("2026-03-01 02:00:00",)])

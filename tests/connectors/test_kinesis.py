@@ -1,13 +1,16 @@
 """Kinesis, against a mock with faults and against an emulator."""
 
+import base64
 import hashlib
 import json
 import random
+import time
 
 import pytest
 
 from harness import until
 from harness.aws import Kinesis, KinesisLocal, Sts, exception, keys
+from harness.guarantees import expect_guarantee
 
 pytestmark = pytest.mark.cluster_nightly
 
@@ -62,20 +65,26 @@ def test_expired_shards_and_records_are_recorded(server):
     server.expect("SELECT sum(id) FROM t", [("3",)])
 
 
-def test_an_aggregated_record_is_resumed_in_its_middle(server):
+def aggregate(records):
+    """The Kinesis Producer Library's form of pairs of key and message."""
+
     def field(number, data):
         return bytes([number << 3 | 2, len(data)]) + data
 
-    kinesis = Kinesis(1)
-    body = (
-        field(1, b"even")
-        + field(1, b"odd")
-        + b"".join(
-            field(3, bytes([8, n % 2]) + field(3, b'{"n": %d}' % n))
-            for n in range(1000)
-        )
+    records = list(records)
+    keys = sorted({key for key, _ in records})
+    body = b"".join(field(1, key.encode()) for key in keys) + b"".join(
+        field(3, bytes([8, keys.index(key)]) + field(3, json.dumps(message).encode()))
+        for key, message in records
     )
-    kinesis.publish([b"\xf3\x89\x9a\xc2" + body + hashlib.md5(body).digest()])
+    return b"\xf3\x89\x9a\xc2" + body + hashlib.md5(body).digest()
+
+
+def test_an_aggregated_record_is_resumed_in_its_middle(server):
+    kinesis = Kinesis(1)
+    kinesis.publish(
+        [aggregate((["even", "odd"][n % 2], {"n": n}) for n in range(1000))]
+    )
     server.run(
         f"CREATE TABLE t (n INT) INCLUDE KEY AS k WITH ({kinesis.options()}, source_rate_limit = 10) {JSON}"
     )
@@ -171,3 +180,54 @@ def test_a_closed_shard_does_not_hold_the_watermark(server):
         kinesis.publish([{"n": first + 1}, {"n": first + 2}])
         server.expect("SELECT count(*) FROM v", [(str(first + 1),)])
         server.restart()
+
+
+def test_retention_that_overtakes_a_slow_reader_is_a_gap(server):
+    kinesis = Kinesis(1)
+    kinesis.page = 100
+    kinesis.publish({"id": number} for number in range(5000))
+    server.run(table(kinesis, ", source_rate_limit = 100"))
+    server.expect("SELECT count(*) > 0 FROM t", [("t",)])
+    kinesis.horizon = 4990
+    server.run("ALTER TABLE t SET source_rate_limit TO DEFAULT")
+    server.expect("SELECT max(id) FROM t", [("4999",)])
+    server.expect(
+        server.errors("t", "message"), lambda rows: "expired unread" in str(rows)
+    )
+
+
+@pytest.mark.parametrize("skew", [-5, 5])
+def test_latest_does_not_depend_on_our_clock(server, skew):
+    kinesis = Kinesis(1)
+    kinesis.clock = lambda: time.time() + skew
+    kinesis.publish([{"id": 1}])
+    server.run(table(kinesis, ", scan.startup.mode = 'latest'"))
+    kinesis.publish([{"id": 2}])
+    server.expect("SELECT id FROM t", [("2",)])
+
+
+def test_an_aggregate_that_is_resent_after_a_split_counts_once(server):
+    kinesis = Kinesis(1)
+    kinesis.reshard(2)
+    # The producer has not heard of the split. Its library gives aggregates the key "a".
+    names = [str(n) for n in range(20)]
+    kinesis.publish([aggregate((key, {"n": int(key)}) for key in names)], key="a")
+    for key in names:
+        kinesis.publish([{"n": int(key)}], key=key)
+    server.run(f"CREATE TABLE t (n INT) WITH ({kinesis.options()}) {JSON}")
+    server.expect(server.errors("t", "message"), lambda rows: "left out" in str(rows))
+    server.expect("SELECT count(*), count(DISTINCT n) FROM t", [("20", "20")])
+
+
+def test_a_stream_that_ignores_keys(server):
+    kinesis = Kinesis()
+    kinesis.summary["RecordDistributionStrategy"] = "AUTO"
+    kinesis.append({"Data": base64.b64encode(b'{"id": 1}').decode()})
+    server.run(table(kinesis))
+    server.expect("SELECT id FROM t", [("1",)])
+    server.run("CREATE TABLE u (id INT PRIMARY KEY)")
+    create = (
+        f"CREATE SINK s FROM u WITH ({kinesis.options()}) FORMAT UPSERT ENCODE JSON"
+    )
+    assert "no order" in server.notices(create)
+    expect_guarantee(server, "s", "best effort", "AUTO", is_weakened=True)

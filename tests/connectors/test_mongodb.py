@@ -1,6 +1,7 @@
 """Change data capture from MongoDB."""
 
 import datetime
+import functools
 import json
 import math
 import random
@@ -11,10 +12,11 @@ import time
 import uuid
 
 import bson
+import pymongo
 import pytest
 from bson import json_util
 
-from harness import free_port, start_for_fixture, state, until
+from harness import TIMEOUT, free_port, start_for_fixture, state, until
 from harness.certificates import Certificates
 from harness.mongodb import MongoDb
 
@@ -400,3 +402,56 @@ def test_max_staleness_refuses_until_a_restarted_source_gets_an_answer(server, m
     finally:
         mongo.process.send_signal(signal.SIGCONT)
     until(lambda: state(server.connection, "TABLE t"), lambda code: not code)
+
+
+@pytest.mark.full
+def test_a_former_primary_that_is_locked_is_left(server):
+    first = MongoDb()
+    second, third = (MongoDb(joins=first) for _ in range(2))
+    first.shop.t.insert_one({"_id": 1})
+    server.run(first.source(parameters="?serverSelectionTimeoutMS=5000"))
+    server.capture("t")
+    follows(server, first)
+    until(lambda: second.client.admin.command("replSetStepUp", check=False)["ok"], 1)
+    first.wait("secondary")
+    second.wait("isWritablePrimary")
+    # A majority must not wait for the locked member.
+    third.client.admin.command("replSetSyncFrom", second.address)
+    status = functools.partial(third.client.admin.command, "replSetGetStatus")
+    until(lambda: status()["syncSourceHost"], second.address)
+    with pymongo.timeout(TIMEOUT):
+        first.client.admin.command("fsync", lock=True)
+        second.shop.t.insert_one({"_id": 2})
+    follows(server, second)
+
+
+def test_u0000_affects_only_its_string(server, mongo):
+    mongo.shop.t.insert_one({"_id": 1, "name": "a\0b", "n": 7})
+    server.run(mongo.source())
+    server.capture("t")
+    server.expect(
+        "SELECT payload->>'n', payload#>>'{name,$binary,base64}' FROM t",
+        [("7", "YQBi")],
+    )
+
+
+def test_a_table_that_names_its_connector(server, mongo):
+    mongo.shop.t.insert_one({"_id": 1})
+    server.run(f"CREATE SECRET url AS 'mongodb://{mongo.address}/'")
+    create = """CREATE TABLE t (_id JSONB PRIMARY KEY, payload JSONB)
+        WITH (connector = 'mongodb-cdc', mongodb.url = SECRET url, collection.name = 'shop.t')"""
+    sources = "SELECT name FROM eddy_catalog.cdc_sources"
+    for wrong, cause in [("shop.*", "several"), ("shop.absent", "absent")]:
+        assert cause in server.refusal(create.replace("shop.t", wrong))[1]
+    assert server.rows(sources) == []
+    for statement in [
+        create,
+        create.replace("_id JSONB PRIMARY KEY, payload JSONB", "*"),
+    ]:
+        assert '"t_source"' in server.notices(statement)
+        mongo.shop.t.insert_one({})
+        follows(server, mongo)
+        server.restart()
+        assert server.rows(sources) == [("t_source",)]
+        server.run("DROP TABLE t")
+        assert server.rows(sources) == []

@@ -104,3 +104,15 @@ def test_a_session_has_one_table_and_ends_with_it(server):
     for topic in ("b", "new"):
         mqtt.publish(topic, [{"id": 1}])
     server.expect("SELECT topic FROM t", [("new",)])
+
+
+def test_an_older_subscription_of_the_session_adds_no_rows(server):
+    mqtt = Mosquitto()
+    mqtt.read("other")
+    server.run(table(mqtt, ", client_id = 'reader of other'"))
+    for topic in ("other", "b"):
+        mqtt.publish(topic, [{"id": 1}])
+    server.expect("SELECT topic FROM t", [("b",)])
+    server.expect(
+        server.errors("t", "message"), lambda rows: "older subscription" in str(rows)
+    )

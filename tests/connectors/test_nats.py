@@ -399,3 +399,28 @@ def test_change_events_over_tls_with_an_nkey(server, folder):
         "UPDATE u SET id = 3 WHERE id = 1",
     )
     server.expect(IDS, [("2 3",)])
+
+
+def test_the_servers_limits_on_requests_are_kept(server):
+    nats = Nats()
+    nats.stop()
+    nats.jetstream += ", limits: {max_request_batch: 10}"
+    nats.start()
+    nats.stream("events", consumer_limits={"inactive_threshold": 2 * 10**9})
+    publish(nats, *range(100))
+    server.run(table(nats))
+    server.expect("SELECT count(*), count(DISTINCT id) FROM t", [("100", "100")])
+
+
+def test_a_domain_and_an_inbox_prefix(server):
+    nats = Nats()
+    nats.stream("events")
+    publish(nats, 1)
+    nats.stop()
+    nats.jetstream += ", domain: hub"
+    nats.settings = 'authorization {users: [{user: ann, password: first, permissions: {subscribe: "team.>"}}]}'
+    nats.start()
+    options = ", inbox_prefix = 'team', jetstream.domain = 'hub'"
+    assert server.refusal(table(nats, options.replace("hub", "other")))
+    server.run(table(nats, options))
+    server.expect(IDS, [("1",)])

@@ -4,6 +4,7 @@ import pytest
 
 from harness import start_for_fixture, until
 from harness.engines import OpenSearch, PasswordProxy
+from harness.guarantees import expect_guarantee
 
 pytestmark = [pytest.mark.nightly, pytest.mark.cluster_nightly]
 
@@ -224,4 +225,52 @@ def test_a_pipeline_rejects_rows_and_a_deleted_index_gets_its_mapping(
     until(
         lambda: sorted(search.documents("t*")) if search.call("GET", "t*") else [],
         ["3", "4"],
+    )
+
+
+@pytest.mark.parametrize(
+    ("processor", "is_visible"),
+    [
+        ({"set": {"field": "_index", "value": "t-other"}}, True),
+        ({"script": {"source": "ctx._index = 't-other'"}}, False),
+    ],
+)
+def test_a_pipeline_that_moves_documents_is_named(
+    server, search, proxy, processor, is_visible
+):
+    search.call("PUT", "_ingest/pipeline/moving", processors=[processor])
+    search.call("PUT", "t", settings={"default_pipeline": "moving"})
+    server.run("CREATE TABLE t (id INT PRIMARY KEY)")
+    assert ("best effort" in server.notices(sink(proxy))) == is_visible
+    server.run("INSERT INTO t VALUES (1)")
+    expect_guarantee(server, "s", "best effort", "ingest pipeline", is_weakened=True)
+
+
+def test_appends_to_a_data_stream_are_not_claimed_to_be_idempotent(
+    server, search, proxy
+):
+    search.call("PUT", "_index_template/log", index_patterns=["log"], data_stream={})
+    search.call("PUT", "_data_stream/log")
+    server.run('CREATE TABLE t ("@timestamp" TIMESTAMPTZ) APPEND ONLY')
+    create = sink(proxy, "index = 'log'").replace("upsert", "append-only")
+    assert "rollover" in server.notices(create)
+    expect_guarantee(server, "s", "at least once", "rollover", is_weakened=True)
+    server.run("ALTER SINK s SET exactly_once = 'false'")
+    expect_guarantee(server, "s", "at least once")
+
+
+def test_a_document_in_the_failure_store_is_an_error_record(server, proxy):
+    """Only Elasticsearch has one, so the reply is changed."""
+
+    def intercept(body, forward):
+        status, answer, *headers = forward()
+        stored = answer.replace(b'"status":201', b'"status":201,"failure_store":"used"')
+        return status, stored, *headers
+
+    proxy.intercept = intercept
+    server.run(
+        "CREATE TABLE t (id INT PRIMARY KEY)", sink(proxy), "INSERT INTO t VALUES (1)"
+    )
+    server.expect(
+        server.errors("s", "message"), lambda rows: "failure store" in str(rows)
     )

@@ -1,7 +1,6 @@
 """Apache Kafka in KRaft mode, from Maven Central. It needs Java and Maven."""
 
 import contextlib
-import functools
 import subprocess
 
 from confluent_kafka import KafkaException
@@ -16,21 +15,22 @@ from confluent_kafka.admin import (
     ResourceType,
 )
 
-from environments import InstallError, maven_jars
 from harness.databases import new_folder
 from harness.processes import at_scope_exit, free_port, is_listening, spawn
-from harness.programs import require, unavailable
+from harness.programs import java_command
 from harness.sql import unique_name
 from harness.waiting import TIMEOUT, until
 
 START_SECONDS = 180
 CLUSTER_ID = "ZWRkeWxpbmUtdGVzdHMtMQ"
 USER, PASSWORD, MECHANISM = "app", "secret", "SCRAM-SHA-512"
+PLAIN_LISTENERS = "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT"
 # Retention, transaction timeouts and failover take seconds instead of minutes.
 QUICK = {
     "group.initial.rebalance.delay.ms": 0,
     "log.initial.task.delay.ms": 0,
     "log.retention.check.interval.ms": 1000,
+    "log.cleaner.backoff.ms": 500,
     "log.cleaner.dedupe.buffer.size": 4 << 20,
     "offsets.topic.num.partitions": 1,
     "transaction.state.log.num.partitions": 1,
@@ -38,22 +38,10 @@ QUICK = {
 }
 
 
-@functools.cache
-def java():
-    require("mvn")
-    try:
-        jars = maven_jars("kafka")
-    except InstallError as error:
-        unavailable(str(error))
-    # Without the optimising compiler, a JVM starts faster.
-    tuning = ["-Xmx512m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"]
-    return [require("java"), *tuning, "-cp", f"{jars}/*"]
-
-
 def run_tool(main, *arguments, lines=()):
     """Runs one of Kafka's programs, and returns the lines that it prints."""
     done = subprocess.run(
-        [*java(), "-Dlog4j2.level=OFF", main, *map(str, arguments)],
+        [*java_command("kafka"), "-Dlog4j2.level=OFF", main, *map(str, arguments)],
         input="".join(f"{line}\n" for line in lines),
         capture_output=True,
         text=True,
@@ -69,11 +57,12 @@ class ApacheKafka:
     while others fail.
 
     Each broker has a listener for superusers, and one where `USER` logs in and is
-    subject to ACLs.
+    subject to ACLs. With `certificates`, that one has TLS, and also takes OAUTHBEARER
+    with unsigned tokens.
     """
 
-    def __init__(self, brokers=1, settings=None):
-        self.folder, self.processes = new_folder(), {}
+    def __init__(self, brokers=1, settings=None, certificates=None):
+        self.folder, self.processes, self.certificates = new_folder(), {}, certificates
         nodes = range(1, brokers + 1)
         self.controller_port = free_port()
         self.ports, self.login_ports = (
@@ -106,12 +95,21 @@ class ApacheKafka:
             "listeners": ",".join(
                 f"{name}://127.0.0.1:{port}" for name, port in listeners.items()
             ),
-            "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,LOGIN:SASL_PLAINTEXT",
+            "listener.security.protocol.map": f"{PLAIN_LISTENERS},LOGIN:SASL_PLAINTEXT",
             "sasl.enabled.mechanisms": MECHANISM,
             f"listener.name.login.{MECHANISM.lower()}.sasl.jaas.config": "org.apache.kafka.common.security.scram.ScramLoginModule required;",
             "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
             "super.users": "User:ANONYMOUS",
         }
+        if self.certificates:
+            own |= {
+                "listener.security.protocol.map": f"{PLAIN_LISTENERS},LOGIN:SASL_SSL",
+                "ssl.keystore.type": "PEM",
+                "ssl.keystore.location": self.certificates.bundle(f"broker{node}"),
+                "sasl.enabled.mechanisms": f"{MECHANISM},OAUTHBEARER",
+                "listener.name.login.oauthbearer.sasl.jaas.config": 'org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required unsecuredLoginStringClaim_sub="broker";',
+                "listener.name.login.connections.max.reauth.ms": 3_600_000,
+            }
         path = self.folder / f"{node}.properties"
         path.write_text(
             "".join(f"{name}={value}\n" for name, value in (own | settings).items())
@@ -127,7 +125,11 @@ class ApacheKafka:
 
     def start(self, *nodes):
         for node in nodes:
-            command = [*java(), "kafka.Kafka", self.folder / f"{node}.properties"]
+            command = [
+                *java_command("kafka"),
+                "kafka.Kafka",
+                self.folder / f"{node}.properties",
+            ]
             with open(self.folder / f"{node}.log", "a") as log:
                 self.processes[node] = spawn(command, stdout=log, stderr=log)
 

@@ -167,7 +167,8 @@ class KinesisEndpoint:
 
 class Kinesis(AwsService, KinesisEndpoint):
     """The stream `events`. It lists one shard per page. Raising `generation` expires
-    all iterators, and `refuses(record)` throttles one.
+    all iterators, and `refuses(record)` throttles one. In each shard, the first
+    `horizon` records have expired.
     """
 
     def __init__(self, shards=2, sts=None):
@@ -178,7 +179,11 @@ class Kinesis(AwsService, KinesisEndpoint):
             time.time(),
             0,
         )
-        self.refuses = lambda _: False
+        self.refuses, self.horizon, self.page = lambda _: False, 0, 10_000
+        self.summary = {
+            "StreamCreationTimestamp": self.created,
+            "RetentionPeriodHours": 24,
+        }
         super().__init__(sts)
         self.reshard(shards)
 
@@ -191,22 +196,23 @@ class Kinesis(AwsService, KinesisEndpoint):
             self.open = [
                 f"shardId-{len(self.parents) + number:012}" for number in range(count)
             ]
-            for shard in self.open:
-                self.shards[shard], self.parents[shard] = [], parents
+            for at, shard in enumerate(self.open):
+                hashes = {
+                    "StartingHashKey": str((at << 128) // count),
+                    "EndingHashKey": str((at + 1 << 128) // count - 1),
+                }
+                self.shards[shard] = []
+                self.parents[shard] = parents | {"HashKeyRange": hashes}
 
     def append(self, record, age=0):
-        records = self.shards[
-            self.open[
-                hashlib.md5(record["PartitionKey"].encode()).digest()[0]
-                % len(self.open)
-            ]
-        ]
+        digest = hashlib.md5(record.get("PartitionKey", "").encode()).digest()
+        records = self.shards[self.open[int.from_bytes(digest) * len(self.open) >> 128]]
         number = {"SequenceNumber": str(10**55 + len(records))}
         records.append(
             json.dumps(
                 record
                 | number
-                | {"ApproximateArrivalTimestamp": round(time.time() - age, 3)}
+                | {"ApproximateArrivalTimestamp": round(self.clock() - age, 3)}
             )
         )
         return number
@@ -233,12 +239,7 @@ class Kinesis(AwsService, KinesisEndpoint):
     def describe_stream_summary(self, request):
         if request["StreamName"] != "events":
             return exception("ResourceNotFoundException")
-        return 200, {
-            "StreamDescriptionSummary": {
-                "StreamCreationTimestamp": self.created,
-                "RetentionPeriodHours": 24,
-            }
-        }
+        return 200, {"StreamDescriptionSummary": self.summary}
 
     def list_shards(self, request):
         if request.keys() >= {"NextToken", "StreamName"}:
@@ -270,7 +271,8 @@ class Kinesis(AwsService, KinesisEndpoint):
         shard, at, generation = json.loads(request["ShardIterator"])
         if generation != self.generation or shard not in self.shards:
             return exception("ExpiredIteratorException")
-        records = self.shards[shard][at : at + 10_000]
+        at = max(at, self.horizon)
+        records = self.shards[shard][at : at + self.page]
         has_more = at + len(records) < len(self.shards[shard])
         iterator = (
             json.dumps([shard, at + len(records), generation])

@@ -65,10 +65,10 @@ class ConfiguredBroker:
 
 
 class Nats(ConfiguredBroker):
-    package, scheme = "nats-server", "nats"
+    package, scheme, jetstream = "nats-server", "nats", 'store_dir: "."'
 
     def configuration(self):
-        return f'listen: "127.0.0.1:{self.port}"\njetstream {{store_dir: "."}}\n' + (
+        return f'listen: "127.0.0.1:{self.port}"\njetstream {{{self.jetstream}}}\n' + (
             ""
             if "authorization" in self.settings
             else f'authorization {{user: ann, password: "{self.password}"}}'

@@ -8,6 +8,7 @@ import subprocess
 from pathlib import Path
 
 import duckdb
+import pyarrow as pa
 from pyiceberg.table import StaticTable
 
 from environments import python_environment
@@ -45,6 +46,20 @@ def deliver(server, seconds=60):
         [("0", None)],
         seconds,
     )
+
+
+def batch(ids):
+    return pa.table(
+        {
+            "id": pa.array(ids, pa.int64()),
+            "g": pa.array([n % 3 for n in ids], pa.int32()),
+        }
+    )
+
+
+def expect(server, query, rows):
+    texts = [[None if value is None else str(value) for value in row] for row in rows]
+    server.expect(query, lambda found: ordered(found) == ordered(texts))
 
 
 def metadata_file(table):

@@ -25,11 +25,11 @@ class Web:
     JSON or bytes, and headers.
 
     It closes the connection without an answer if that returns `None`, and between
-    `stop` and `start`.
+    `stop` and `start`. `clock` gives the time of its `Date` headers.
     """
 
     def __init__(self, handle):
-        self.is_down, web = False, self
+        self.is_down, self.clock, web = False, time.time, self
 
         class Handler(http.server.BaseHTTPRequestHandler):
             def answer(self):
@@ -57,7 +57,10 @@ class Web:
                 self.end_headers()
                 self.wfile.write(answer)
 
-            do_GET = do_POST = do_PUT = answer
+            do_GET = do_POST = do_PUT = do_DELETE = answer
+
+            def date_time_string(self, _timestamp=None):
+                return super().date_time_string(web.clock())
 
             def log_message(self, *_):
                 pass

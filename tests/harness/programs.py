@@ -7,7 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from environments import CACHE, IS_CI, InstallError, install, python_environment
+from environments import (
+    CACHE,
+    IS_CI,
+    InstallError,
+    install,
+    maven_jars,
+    python_environment,
+)
 
 
 def unavailable(reason):
@@ -131,6 +138,18 @@ def maven_jar(group, artifact, version):
     except InstallError as error:
         unavailable(str(error))
     return home / name
+
+
+def java_command(jars, java=None):
+    """Starts a JVM with the JARs of `requirements/JARS.maven`."""
+    require("mvn")
+    try:
+        folder = maven_jars(jars)
+    except InstallError as error:
+        unavailable(str(error))
+    # Without the optimising compiler, a JVM starts faster.
+    tuning = ["-Xmx512m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"]
+    return [java or require("java"), *tuning, "-cp", f"{folder}/*"]
 
 
 def debezium_classpath():

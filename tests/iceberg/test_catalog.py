@@ -1,6 +1,7 @@
 """The Iceberg sink with a REST catalog: other writers, lost replies, outages and logins."""
 
 import itertools
+import ssl
 import time
 
 import pyarrow as pa
@@ -10,6 +11,7 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
 from harness import Web, until
+from harness.certificates import Certificates
 from harness.lake import deliver, ordered, sink, source, tuples
 from harness.lake_catalog import failure
 
@@ -138,7 +140,7 @@ def test_a_dropped_column_is_not_added_again(server, lake_catalog):
     ("change", "status"),
     [("does not exist", "stalled"), ("replaced", "failed"), ("rolled back", "failed")],
 )
-def test_a_table_that_loses_our_commits_stops_sink_and_source(
+def test_a_table_that_loses_our_commits_stops_the_sink(
     server, lake_catalog, change, status
 ):
     start(server, lake_catalog)
@@ -159,7 +161,10 @@ def test_a_table_that_loses_our_commits_stops_sink_and_source(
     before = dict(lake_catalog.tables)
     server.run("INSERT INTO t VALUES (-1, 0)")
     expect_health(server, "s", status, change)
-    expect_health(server, "back", "stalled", change)
+    if change == "rolled back":
+        server.expect("SELECT count(*) FROM back", [("50",)])
+    else:
+        expect_health(server, "back", "stalled", change)
     assert lake_catalog.tables == before
 
 
@@ -320,3 +325,55 @@ def test_the_history_of_another_owner_expires_only_on_request(
             change.set_properties({"history.expire.max-snapshot-age-ms": "86400000"})
     server.run(f"CREATE SINK s FROM t {sink(**options)}")
     until(old_snapshots, 1)
+
+
+def test_a_new_sink_does_not_write_into_a_renamed_column(server, lake_catalog):
+    start(server, lake_catalog, **{"auto.schema.change": "true"})
+    lake_catalog.table().update_schema().rename_column("n", "retired").commit()
+    server.run("UPDATE t SET n = 1")
+    deliver(server)
+    server.run("DROP SINK s", "DELETE FROM t", "INSERT INTO t VALUES (51, 2)")
+    options = lake_catalog.options() | {"auto.schema.change": "true"}
+    server.run(f"CREATE SINK s FROM t {sink(type='upsert', **options)}")
+    deliver(server)
+    assert tuples(lake_catalog.table().scan("id >= 50").to_arrow()) == [
+        (50, 1, None),
+        (51, None, 2),
+    ]
+
+
+def test_files_are_written_as_they_are_named(server, lake_catalog, bucket):
+    lake_catalog.warehouse = "s3://bucket/db/"
+    store = {
+        "s3.endpoint": f"http://127.0.0.1:{bucket.server_port}",
+        "s3.region": "us-east-1",
+        "s3.access.key": "a",
+        "s3.secret.key": "b",
+    }
+    start(server, lake_catalog, **store)
+    server.run(f"CREATE SOURCE lake (*) {source(**lake_catalog.options(), **store)}")
+    named = [path for (path,) in server.rows('SELECT file_path FROM "lake$files"')]
+    named.append(lake_catalog.tables["db", "t"].current_snapshot().manifest_list)
+    assert len(named) > 1
+    assert {path.removeprefix("s3://bucket/") for path in named} <= set(bucket.objects)
+
+
+def test_a_catalog_that_names_another_address_and_has_a_private_authority(
+    server, lake_catalog, tmp_path
+):
+    certificates = Certificates(tmp_path)
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    context.load_cert_chain(certificates.bundle("catalog"))
+    back = Web(lake_catalog.handle)
+    front = Web(
+        lambda *_: (200, {"overrides": {"uri": back.url, "prefix": "arn%3Alake"}})
+    )
+    for web in (front, back):
+        web.server.socket = context.wrap_socket(web.server.socket, server_side=True)
+        web.url = web.url.replace("http:", "https:")
+    server.run("CREATE TABLE u (id int) APPEND ONLY")
+    options = lake_catalog.options() | {"catalog.uri": front.url}
+    assert "certificate" in server.refusal(f"CREATE SINK s FROM u {sink(**options)}")[1]
+    options["ssl.root.cert"] = certificates.authority.read_text()
+    start(server, lake_catalog, **options)
+    assert_delivered(server, lake_catalog)

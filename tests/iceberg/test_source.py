@@ -15,37 +15,27 @@ from pyiceberg.table import StaticTable
 from pyiceberg.types import LongType
 
 from harness import SHARED
-from harness.lake import Spark, deliver, duck, iceberg, ordered, sink, source, tuples
+from harness.lake import (
+    Spark,
+    batch,
+    deliver,
+    duck,
+    expect,
+    iceberg,
+    ordered,
+    sink,
+    source,
+    tuples,
+)
 
 pytestmark = pytest.mark.cluster_nightly
 PUBLIC = SHARED / "data/formats/iceberg"
-
-
-def batch(ids):
-    return pa.table(
-        {
-            "id": pa.array(ids, pa.int64()),
-            "g": pa.array([n % 3 for n in ids], pa.int32()),
-        }
-    )
 
 
 @pytest.fixture
 def table(lake_catalog):
     lake_catalog.namespaces.add("db")
     return lake_catalog.client().create_table("db.t", batch([]).schema)
-
-
-def expect(server, query, rows):
-    server.expect(
-        query,
-        lambda found: (
-            ordered(found)
-            == ordered(
-                [None if value is None else str(value) for value in row] for row in rows
-            )
-        ),
-    )
 
 
 @pytest.mark.full
@@ -393,6 +383,7 @@ def test_a_view_follows_spark(server, folder):
             "CALL system.expire_snapshots('{}', TIMESTAMP '2100-01-01')",
             "UPDATE {} SET v = NULL WHERE id % 13 = 0",
             "INSERT OVERWRITE {0} SELECT * FROM {0} WHERE g < 3",
+            "REPLACE TABLE {0} USING iceberg AS SELECT id, g, id AS v FROM {0} WHERE g < 2",
         ]:
             spark.sql(statement.format(f"db.{name}"))
             answer = spark.sql(query.format(f"db.{name}"))

@@ -7,6 +7,7 @@ The order of two inputs' commits is unknown, so a step writes to only one of the
 import time
 
 from databases.test_migrations import is_postgres, retype
+from product.consumers import Target
 from product.inputs import Captured, Files, Local, Topic
 
 STEPS = {}
@@ -52,6 +53,20 @@ def widen(world, table, column, to):
 @step
 def write(world, chance):
     world.write(chance.choice(list(world.inputs)), chance, chance.randint(2, 8))
+
+
+@step
+def repair_targets(world, _):
+    """Another writer deletes a row of each target."""
+    world.settle()
+    for target in (one for one in world.consumers if isinstance(one, Target)):
+        name = target.name
+        lost = world.oracle.rows(
+            f"DELETE FROM {name} WHERE k = (SELECT min(k) FROM {name}) RETURNING k"
+        )
+        assert world.server.rows(f"VERIFY SINK {name} REPAIR") == [
+            ("missing", f'{{"k":{k}}}') for (k,) in lost
+        ]
 
 
 @step

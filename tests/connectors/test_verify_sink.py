@@ -1,0 +1,242 @@
+"""VERIFY SINK, against each kind of target that has keys."""
+
+import contextlib
+import json
+import random
+import threading
+
+import pyarrow
+import pytest
+
+from connectors import peers
+from connectors.pipelines import SinkPipeline, wait_until_complete
+from harness import connect
+
+pytestmark = pytest.mark.cluster_nightly
+
+CHANGED, MISSING, EXTRA = 1, 3, 9999
+DAMAGE = [
+    ("different", f'{{"id":{CHANGED}}}'),
+    ("extra", f'{{"id":{EXTRA}}}'),
+    ("missing", f'{{"id":{MISSING}}}'),
+]
+DAMAGING_SQL = [
+    f"UPDATE t SET n = -1 WHERE id = {CHANGED}",
+    f"DELETE FROM t WHERE id = {MISSING}",
+    f"INSERT INTO t VALUES ({EXTRA}, 0, 'v')",
+]
+
+
+def row(id):
+    return {"id": id, "n": -1, "v": "v"}
+
+
+class Postgres(peers.PostgresSink):
+    def damage(self):
+        self.service.run(*DAMAGING_SQL)
+
+
+class MySql(peers.MySqlSink):
+    damage = Postgres.damage
+
+
+class Kafka(peers.KafkaSink):
+    is_upsert, format = True, "FORMAT UPSERT ENCODE JSON"
+
+    def read(self):
+        return peers.latest(self.broker.read(self.topic))
+
+    def damage(self):
+        values = {CHANGED: row(CHANGED), MISSING: None, EXTRA: row(EXTRA)}
+        self.broker.produce(
+            self.topic,
+            [(f'{{"id":{id}}}', of and json.dumps(of)) for id, of in values.items()],
+        )
+
+
+class Redis(peers.RedisSink):
+    def damage(self):
+        for id in (CHANGED, EXTRA):
+            self.nodes[0].call("-c", "HSET", f"row:{id}", str(id), json.dumps(row(id)))
+        self.nodes[0].call("-c", "DEL", f"row:{MISSING}")
+
+    def __init__(self, folder):
+        super().__init__(folder)
+        self.nodes[0].call("-c", "DEL", "row:-1")
+
+
+class RedisCluster(Redis):
+    kind = peers.RedisCluster
+
+
+class Iceberg(peers.IcebergSink):
+    def damage(self):
+        table = self.service.table()
+        table.overwrite(
+            pyarrow.Table.from_pylist(
+                [row(CHANGED), row(EXTRA)], table.schema().as_arrow()
+            ),
+            f"id IN ({CHANGED}, {MISSING})",
+        )
+
+
+class OpenSearch(peers.OpenSearchSink):
+    def damage(self):
+        for id in (CHANGED, EXTRA):
+            self.engine.call("PUT", f"t/_doc/{id}", **row(id))
+        self.engine.call("DELETE", f"t/_doc/{MISSING}")
+
+
+class ClickHouse(peers.ClickHouseSink):
+    def damage(self):
+        for change in [
+            f"UPDATE n = -1 WHERE id = {CHANGED}",
+            f"DELETE WHERE id = {MISSING}",
+        ]:
+            self.engine.run(f"ALTER TABLE t {change} SETTINGS mutations_sync = 1")
+        self.engine.run(f"INSERT INTO t VALUES ({EXTRA}, 0, 'v', 0, 0)")
+
+
+def verify(server, clause=""):
+    return sorted(server.rows(f"VERIFY SINK out {clause}"))
+
+
+@contextlib.contextmanager
+def writing(server):
+    """Inserts, updates and deletes keys from 100 on."""
+    done, failures = threading.Event(), []
+
+    def write():
+        chance = random.Random(1)
+        with connect(server.url) as connection:
+            while not done.wait(0.02):
+                id = chance.randrange(100, 600)
+                connection.execute(
+                    f"DELETE FROM t WHERE id = {id}"
+                    if chance.random() < 0.3
+                    else f"INSERT INTO t VALUES ({id}, 0, 'v') ON CONFLICT (id) DO UPDATE SET n = t.n + 1"
+                )
+
+    def run():
+        try:
+            write()
+        except Exception as error:  # noqa: BLE001
+            failures.append(error)
+
+    writer = threading.Thread(target=run)
+    writer.start()
+    try:
+        yield
+    finally:
+        done.set()
+        writer.join()
+    assert failures == []
+
+
+def check(server, damage, runs):
+    with writing(server):
+        assert [verify(server) for _ in range(runs // 2)] == [[]] * (runs // 2)
+        damage()
+        assert [verify(server) for _ in range(runs // 2)] == [DAMAGE] * (runs // 2)
+        assert verify(server, "REPAIR") == DAMAGE
+        assert verify(server) == []
+
+
+def cases(kind, tier=()):
+    return [
+        pytest.param(kind, 2, marks=tier),
+        pytest.param(kind, 100, marks=pytest.mark.nightly),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("kind", "runs"),
+    [
+        *cases(Postgres, pytest.mark.cluster_sample),
+        *(
+            case
+            for kind in (MySql, Kafka, Redis, RedisCluster, Iceberg, ClickHouse)
+            for case in cases(kind, pytest.mark.full)
+        ),
+        *cases(OpenSearch, pytest.mark.nightly),
+    ],
+)
+def test_damage_is_found_and_repaired_under_writes(kind, runs, folder):
+    pipeline = SinkPipeline(kind, folder)
+    pipeline.change(1000)
+    check(pipeline.server, pipeline.peer.damage, runs)
+    wait_until_complete(pipeline)
+
+
+@pytest.mark.parametrize("runs", [2, pytest.param(100, marks=pytest.mark.nightly)])
+def test_a_sink_into_a_table(server, runs):
+    server.run(
+        *(f"CREATE TABLE {t} (id INT PRIMARY KEY, n INT, v TEXT)" for t in "tu"),
+        "INSERT INTO t SELECT generate_series(0, 500), 0, 'v'",
+        "CREATE SINK out INTO u FROM t",
+    )
+    damaging = [statement.replace(" t ", " u ") for statement in DAMAGING_SQL]
+    check(server, lambda: server.run(*damaging), runs)
+    server.expect("TABLE u ORDER BY id", server.rows("TABLE t ORDER BY id"))
+
+
+@pytest.mark.full
+def test_what_a_database_converts_is_no_difference(server, database):
+    """More rows than a page has, under a key of two columns."""
+    columns = "c CHAR(4), k VARCHAR(9), price NUMERIC(9, 2), x REAL, day DATE, at TIMESTAMP(3) NULL, ok BOOLEAN, doc JSON"
+    database.run(f"CREATE TABLE t ({columns}, own INT DEFAULT 7, PRIMARY KEY (c, k))")
+    server.run(
+        "CREATE TABLE t (c TEXT, k TEXT, price NUMERIC, x FLOAT8, day DATE, at TIMESTAMP, ok BOOLEAN, doc JSONB, PRIMARY KEY (c, k))",
+        """INSERT INTO t SELECT n % 7, 'é''' || n, n / 4.0, n / 8.0, '2024-02-29', '2024-02-29 10:00:00.125', nullif(n % 2 = 0, true), '{"b": [1.5], "a": null}'
+           FROM generate_series(1, 25000) n""",
+        f"CREATE SINK out FROM t {database.sink('t', type='upsert', primary_key='c, k')}",
+    )
+    assert "compared 25000 rows" in server.notices("VERIFY SINK out")
+    assert verify(server) == []
+    database.run("UPDATE t SET own = 0", "UPDATE t SET ok = NULL WHERE k = 'é''24999'")
+    assert verify(server, "REPAIR") == [("different", '{"c":"2","k":"é\'24999"}')]
+    database.run("DELETE FROM t")
+    assert len(verify(server, "REPAIR")) == 1000
+    assert database.value("SELECT count(*) FROM t") == "25000"
+
+
+def test_a_query_and_a_second_sink_of_the_same_target(server, postgres):
+    postgres.run("CREATE TABLE sums (g INT PRIMARY KEY, total BIGINT)")
+    target = postgres.sink("sums", type="upsert", primary_key="g")
+    server.run(
+        "CREATE TABLE t (g INT, n INT)",
+        "INSERT INTO t SELECT n % 3, n FROM generate_series(1, 9) n",
+        f"CREATE SINK out AS SELECT g, sum(n) AS total FROM t GROUP BY g {target}",
+    )
+    assert verify(server) == []
+    server.run(
+        f"CREATE SINK other AS SELECT 7 AS g, count(*) AS total FROM t {target}",
+        "VERIFY SINK other",
+    )
+    assert 'sink "other" may have' in server.notices("VERIFY SINK out REPAIR")
+    assert postgres.value("SELECT count(*) FROM sums") == "4"
+
+
+def test_what_cannot_be_verified_is_refused(server, folder, postgres):
+    postgres.run("CREATE TABLE t (id INT PRIMARY KEY)")
+    target = postgres.sink("t", type="upsert", primary_key="id")
+    server.run(
+        "CREATE TABLE t (id INT PRIMARY KEY)",
+        "CREATE TABLE log (id INT) APPEND ONLY",
+        "CREATE SOURCE numbers (id INT) WITH (connector = 'datagen', datagen.rows.per.second = 1)",
+        f"CREATE SINK files FROM log WITH (connector = 'file', path = '{folder}') FORMAT PLAIN ENCODE JSON",
+        f"CREATE SINK streamed FROM numbers {target}",
+        f"CREATE SINK out FROM t {target}",
+        "CREATE ROLE ann",
+    )
+    for name, cause in [
+        ("t", "not a sink"),
+        ("nothing", "does not exist"),
+        ("files", "upserts by key"),
+        ("streamed", "reads a source"),
+    ]:
+        assert cause in server.refusal(f"VERIFY SINK {name}")[1]
+    server.run("ALTER SINK out PAUSE", "INSERT INTO t VALUES (1)", "FLUSH")
+    assert "paused" in server.refusal("VERIFY SINK out")[1]
+    server.run("SET ROLE ann")
+    assert server.refusal("VERIFY SINK out")[0] == "42501"
