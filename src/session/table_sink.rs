@@ -20,7 +20,6 @@ use arrow::compute::take_record_batch;
 use arrow::datatypes::{DataType, Int64Type};
 use eddyline_connect::{SinkBatching, SinkChanges, SinkWriteOutcome, SinkWriter, SinkWriterParams};
 use eddyline_env::clock;
-use eddyline_expr::assignment::assign;
 use eddyline_expr::time_frames::integers;
 use eddyline_protocol::control::DmlChanges;
 use eddyline_protocol::database::split_schema;
@@ -214,7 +213,11 @@ impl TableSinkWriter {
         if changes.kinds.values().contains(&change::DELETE) {
             let rows = take(puts.clone())?;
             let column = |at: &usize| {
-                assign(rows.column(*at), &target.table.columns[self.columns[*at]].ty.data_type)
+                eddyline_serving::write::rows::assigned(
+                    &target.table,
+                    self.columns[*at],
+                    rows.column(*at),
+                )
             };
             let columns = self.opening.key.iter().map(column).collect::<Result<Vec<_>>>()?;
             let keys = target.desc.key_codec()?.encode(&columns, rows.num_rows())?;

@@ -29,16 +29,21 @@ pub fn fit(relation: &Relation, kind: DmlKind, rows: RecordBatch) -> Result<Reco
     let written = relation.columns.iter().filter(|c| kind == DmlKind::Update || !c.is_row_id());
     let mut columns = rows.columns().to_vec();
     for (column, definition) in columns.iter_mut().skip(first).zip(written) {
-        *column = conforming(column, definition)?;
-        // Values that differ only in their padding are one key.
-        if is_bpchar(definition)
-            && relation.key.iter().any(|at| relation.columns[*at].name == definition.name)
-        {
-            *column = fitted(column, TextLength { chars: u32::MAX, blanks_ignored: true })?;
-        }
+        *column = fit_column(relation, definition, column)?;
         check_domains(column, definition)?;
     }
     Ok(RecordBatch::try_new(rows.schema(), columns)?)
+}
+
+/// Values of a column's type as it stores them. Its domain is not checked.
+pub fn fit_column(relation: &Relation, column: &ColumnDef, values: &ArrayRef) -> Result<ArrayRef> {
+    let values = conforming(values, column)?;
+    // Values that differ only in their padding are one key.
+    if is_bpchar(column) && relation.key.iter().any(|at| relation.columns[*at].name == column.name)
+    {
+        return fitted(&values, TextLength { chars: u32::MAX, blanks_ignored: true });
+    }
+    Ok(values)
 }
 
 fn is_bpchar(column: &ColumnDef) -> bool {

@@ -228,6 +228,13 @@ pub fn fitted(relation: &Relation, rows: RecordBatch) -> Result<RecordBatch> {
     declared_types::fit(relation, DmlKind::Insert, rows)
 }
 
+/// Values of any type as a column would store them.
+pub fn assigned(relation: &Relation, column: usize, values: &ArrayRef) -> Result<ArrayRef> {
+    let column = &relation.columns[column];
+    let values = eddyline_expr::assignment::assign(values, &column.ty.data_type)?;
+    declared_types::fit_column(relation, column, &values)
+}
+
 /// The changes for inserting rows from COPY or REST.
 pub fn from_given(relation: &Relation, rows: RecordBatch, cancel: &CancelToken) -> Result<DmlRows> {
     from_rows(relation, DmlKind::Insert, fitted(relation, rows)?, None, cancel)
