@@ -182,6 +182,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_check_follows_each_connection_and_the_last_write() {
+        // Its tasks must share its paused clock.
+        eddyline_env::simulation::enter(|| Duration::ZERO);
         let (monitor, count) = (GuaranteeMonitor::default(), Arc::new(AtomicUsize::new(0)));
         let counter = count.clone();
         let check: CheckFn = Arc::new(move |_| {

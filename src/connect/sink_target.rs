@@ -44,13 +44,13 @@ pub enum TargetValue {
 pub struct TargetEntry {
     pub key: Vec<u8>,
     pub value: TargetValue,
-    /// In a log, the partition and time of the message. It replaces earlier ones of its key.
-    pub logged: Option<(i32, i64)>,
+    /// In a log, the message's partition. It replaces the earlier ones of its key there.
+    pub partition: Option<i32>,
 }
 
 impl TargetEntry {
     pub(crate) fn row(key: Vec<u8>, digest: u64) -> Self {
-        TargetEntry { key, value: TargetValue::Row(digest), logged: None }
+        TargetEntry { key, value: TargetValue::Row(digest), partition: None }
     }
 
     /// One that is compared by the text of its columns.
@@ -107,6 +107,11 @@ pub trait TargetReader: Send {
     /// Parses a key of the scan. The default is for [`TargetEntry::of_texts`].
     async fn key_texts(&mut self, key: &[u8]) -> Result<Option<KeyTexts>> {
         Ok(TargetEntry::texts_of_key(key))
+    }
+
+    /// Whether another sink of this connector writes into the target under another name.
+    async fn is_written_by(&mut self, _other: &ConnectorSpec) -> Result<bool> {
+        Ok(false)
     }
 
     /// What was not compared.

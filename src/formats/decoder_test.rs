@@ -160,7 +160,8 @@ fn changes_of_debezium_are_followed() {
         bench.row(Some(r#"{"id":8}"#), Some(br#"{"before":null,"after":null,"op":"d"}"#)),
         "Delete 8|-|-|-|-|-"
     );
-    assert_eq!(bench.row(Some(r#"{"id":8}"#), None), "");
+    assert_eq!(bench.row(Some(r#"{"id":8}"#), None), "Delete 8|-|-|-|-|-");
+    assert_eq!(bench.row(None, None), "");
     assert!(bench.row(None, Some(br#"{"op":"t"}"#)).contains("TRUNCATE"));
     assert_eq!(bench.row(None, Some(put)), "Put 1|a|2.00|-|-|-", "a delete leaves nothing behind");
     let toast = br#"{"after":{"id":1,"name":"__debezium_unavailable_value","tags":["__debezium_unavailable_value"]},"op":"u"}"#;

@@ -268,3 +268,12 @@ def test_a_connector_stores_no_null_after_set_not_null(
     ]
     if end == "ROLLBACK":
         until(accepts_null, [("3",)])
+
+
+def test_the_keys_that_messages_refer_to_can_only_be_cast(server, broker):
+    server.run(
+        f"CREATE TABLE t (k TEXT PRIMARY KEY) WITH ({broker.options(broker.topic())}) FORMAT UPSERT ENCODE JSON"
+    )
+    state, message = server.refusal("ALTER TABLE t ALTER k TYPE TEXT USING lower(k)")
+    assert (state, "messages refer to" in message) == ("0A000", True)
+    server.run("ALTER TABLE t ALTER k TYPE INT USING k::int")

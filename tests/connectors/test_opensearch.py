@@ -274,3 +274,26 @@ def test_a_document_in_the_failure_store_is_an_error_record(server, proxy):
     server.expect(
         server.errors("s", "message"), lambda rows: "failure store" in str(rows)
     )
+
+
+def test_verify_knows_routing_and_aliases(server, search, proxy):
+    search.call("PUT", "t", settings={"number_of_shards": 4}, aliases={"t-alias": {}})
+    server.run(
+        "CREATE TABLE t (id TEXT PRIMARY KEY)",
+        "INSERT INTO t VALUES ('a')",
+        sink(proxy, "index = 't', primary_key = 'id', routing_column = 'id'"),
+    )
+    assert server.rows("VERIFY SINK s") == []
+    search.call("DELETE", "t/_doc/a?routing=a")
+    search.call("PUT", "t/_doc/a?routing=b", id="a")
+    assert server.rows("VERIFY SINK s") == [("different", '{"id":"a"}')]
+    search.call("DELETE", "t/_doc/a?routing=b")
+    other = sink(proxy, "index = 't-alias', primary_key = 'id'")
+    server.run(
+        "CREATE TABLE u (id TEXT PRIMARY KEY)",
+        "INSERT INTO u VALUES ('z')",
+        other.replace("s FROM t", "other FROM u"),
+        "VERIFY SINK other",
+    )
+    assert 'sink "other" may have' in server.notices("VERIFY SINK s REPAIR")
+    assert "z" in search.documents("t")

@@ -10,7 +10,7 @@ import pytest
 
 from connectors import peers
 from connectors.pipelines import SinkPipeline, wait_until_complete
-from harness import connect
+from harness import connect, lake
 
 pytestmark = pytest.mark.cluster_nightly
 
@@ -236,7 +236,121 @@ def test_what_cannot_be_verified_is_refused(server, folder, postgres):
         ("streamed", "reads a source"),
     ]:
         assert cause in server.refusal(f"VERIFY SINK {name}")[1]
+    for query, cause in [
+        ("SELECT id FROM t ORDER BY id % 2 LIMIT 3", "order of rows"),
+        ("SELECT DISTINCT ON (id % 2) id FROM t", "order of rows"),
+        ("SELECT sum(id::float8)::int AS id FROM t HAVING count(*) > 9", "rounds"),
+    ]:
+        server.run("DROP SINK streamed", f"CREATE SINK streamed AS {query} {target}")
+        assert cause in server.refusal("VERIFY SINK streamed REPAIR")[1]
     server.run("ALTER SINK out PAUSE", "INSERT INTO t VALUES (1)", "FLUSH")
     assert "paused" in server.refusal("VERIFY SINK out")[1]
     server.run("SET ROLE ann")
     assert server.refusal("VERIFY SINK out")[0] == "42501"
+
+
+def test_domains_and_lengths_hide_no_difference(server, postgres):
+    postgres.run(
+        "CREATE DOMAIN present AS int NOT NULL",
+        "CREATE DOMAIN code AS varchar(3)",
+        "CREATE TABLE t (id INT PRIMARY KEY, n present, a varchar(3), b code, c char(3)[])",
+    )
+    server.run(
+        "CREATE TABLE t (id INT PRIMARY KEY, n INT, a TEXT, b TEXT, c TEXT[])",
+        "INSERT INTO t SELECT generate_series(1, 6), 0, 'abc  ', 'abc', '{abc,d}'",
+        f"CREATE SINK out FROM t {postgres.sink('t', type='upsert', primary_key='id', on_error='record')}",
+    )
+    assert verify(server) == []
+    postgres.run(*(of.replace("'v'", "NULL") for of in DAMAGING_SQL))
+    assert verify(server, "REPAIR") == DAMAGE
+    for id, change in enumerate(["a = 'abcd'", "b = 'abcd'", "c = '{abcd,d}'"], 4):
+        server.run(f"UPDATE t SET {change} WHERE id = {id}")
+    assert verify(server) == [("different", f'{{"id":{id}}}') for id in (4, 5, 6)]
+
+
+@pytest.mark.full
+def test_a_key_that_mysql_sorts_by_number(server, mysql):
+    mysql.run("CREATE TABLE t (k ENUM('new', 'done'), id INT, PRIMARY KEY (k, id))")
+    server.run(
+        "CREATE TABLE t (k TEXT, id INT, PRIMARY KEY (k, id))",
+        "INSERT INTO t SELECT k, generate_series(1, 2000) FROM unnest('{new,done}'::text[]) k",
+        f"CREATE SINK out FROM t {mysql.sink('t', type='upsert', primary_key='k, id')}",
+    )
+    assert verify(server) == []
+    mysql.run("INSERT INTO t VALUES ('done', 0)")
+    assert verify(server) == [("extra", '{"k":"done","id":0}')]
+
+
+def test_a_table_that_rounds_and_trims_keys(server):
+    server.run(
+        "CREATE TABLE t (k TEXT, n NUMERIC, PRIMARY KEY (k, n))",
+        "CREATE TABLE u (k CHAR(4), n NUMERIC(9, 1), PRIMARY KEY (k, n))",
+        "INSERT INTO t VALUES ('a ', 1.25), ('b ', 2.25)",
+        "CREATE SINK out INTO u FROM t",
+    )
+    assert verify(server) == []
+    server.run("DELETE FROM t WHERE n > 2")
+    server.expect("SELECT n FROM u", [("1.3",)])
+
+
+def test_a_key_with_several_rows_is_not_sent_again(server):
+    server.run(
+        "CREATE TABLE t (id INT, n INT) APPEND ONLY",
+        "CREATE TABLE u (id INT PRIMARY KEY, n INT)",
+        "INSERT INTO t VALUES (1, 5), (1, 3), (2, 0)",
+        "CREATE SINK out INTO u FROM t",
+    )
+    assert "several rows for some keys" in server.notices("VERIFY SINK out")
+    server.run("DELETE FROM u")
+    assert "still differs in 1" in server.notices("VERIFY SINK out REPAIR")
+    assert server.rows("TABLE u") == [("2", "0")]
+
+
+@pytest.mark.full
+def test_a_tombstone_in_another_partition_deletes_nothing(server, broker):
+    topic = broker.topic(2)
+    for partition in (0, 1):
+        broker.produce(topic, [('{"id":7}', '{"id":7}')], partition=partition)
+    server.run(
+        "CREATE TABLE t (id INT PRIMARY KEY)",
+        f"CREATE SINK out FROM t WITH ({broker.options(topic)}) FORMAT UPSERT ENCODE JSON",
+    )
+    assert "several partitions" in server.notices("VERIFY SINK out REPAIR")
+    assert verify(server) == [("extra", '{"id":7}')]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("kind", ["partition", "iceberg", "redis"])
+def test_the_rows_of_a_sink_that_names_the_target_otherwise_are_kept(
+    server, request, folder, kind
+):
+    if kind == "partition":
+        postgres = request.getfixturevalue("postgres")
+        postgres.run(
+            "CREATE TABLE whole (k TEXT PRIMARY KEY) PARTITION BY LIST (k)",
+            "CREATE TABLE part PARTITION OF whole DEFAULT",
+        )
+        targets = [
+            postgres.sink(of, type="upsert", primary_key="k")
+            for of in ("whole", "part")
+        ]
+    elif kind == "iceberg":
+        targets = [
+            lake.sink(primary_key="k", path=folder / "db/t"),
+            lake.sink(primary_key="k", warehouse__path=folder, table__name="db.t"),
+        ]
+    else:
+        options = f"connector = 'redis', redis.url = '{request.getfixturevalue('redis').url}', primary_key = 'k'"
+        targets = [
+            f"WITH ({options}) FORMAT UPSERT ENCODE JSON (key_format = 'user:{{k}}{end}')"
+            for end in ("", ":cart")
+        ]
+    for name, target in zip(("out", "other"), targets, strict=True):
+        server.run(
+            f"CREATE TABLE of_{name} (k TEXT PRIMARY KEY)",
+            f"INSERT INTO of_{name} VALUES ('{name}')",
+            f"CREATE SINK {name} FROM of_{name} {target}",
+        )
+        lake.deliver(server)
+    assert 'sink "other" may have' in server.notices("VERIFY SINK out REPAIR")
+    assert [difference for difference, _ in verify(server)] == ["extra"]

@@ -140,7 +140,7 @@ async fn create_tables(client: &Client, broker: &KafkaBroker, registry: &MockSch
         )
     };
     let (state, message) = refused(client, &avro("'wrong'")).await;
-    assert!(state == "08001" && message.contains("who are you?"), "{state} {message}");
+    assert!(state == "42501" && message.contains("who are you?"), "{state} {message}");
     run(client, &avro("SECRET registry_password")).await;
     run(
         client,

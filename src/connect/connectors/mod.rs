@@ -282,13 +282,13 @@ pub async fn open_target(mut params: TargetParams) -> Result<SinkTargetReader> {
 /// server can have several.
 pub fn shares_target(one: &ConnectorSpec, other: &ConnectorSpec) -> bool {
     const NAMES: [&str; 7] =
-        ["topic", "table", "table.name", "table.id", "clickhouse.table", "index", "key_format"];
+        ["topic", "table", "table.name", "table.id", "clickhouse.table", "index", "path"];
     let name = |spec: &ConnectorSpec| {
-        let found =
-            NAMES.iter().find_map(|of| spec.options.get(*of).or(spec.encode_options.get(*of)));
-        found.map(|name| name.rsplit('.').next().unwrap_or_default().to_lowercase())
+        let found = NAMES.iter().find_map(|of| spec.options.get(*of))?;
+        let path = found.split('?').next()?.trim_end_matches('/');
+        Some(path.rsplit(['.', '/']).next()?.trim_matches(['"', '`']).to_lowercase())
     };
-    one.sink_target() == other.sink_target() && name(one) == name(other)
+    one.sink_target() == other.sink_target() && name(one).is_some() && name(one) == name(other)
 }
 
 /// An option that differs in `new` although ALTER may not change it.

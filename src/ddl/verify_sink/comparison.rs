@@ -5,12 +5,15 @@
 use eddyline_connect::sink_target::{KeyHash, TargetEntry, TargetValue, key_hash};
 use eddyline_ledger::MemoryReservation;
 use eddyline_types::Result;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 /// At most 2^12 passes.
 const MAX_SPLITS: u32 = 12;
 /// A hash table may be half empty, and is copied when it grows.
 const ENTRY_BYTES: usize = 3 * size_of::<(KeyHash, KeyState)>();
+
+/// An entry of a hash table, with a node of a B-tree.
+const PARTITION_BYTES: usize = 2 * ENTRY_BYTES;
 
 /// The keys whose hashes end in the same `bits` bits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -60,8 +63,8 @@ struct KeyState {
     found: Found,
     /// `None` if the target cannot hold the row.
     digest: Option<u64>,
-    /// See [`TargetEntry::logged`].
-    logged: (i32, i64),
+    /// The first one in which it was found; see [`TargetEntry::partition`].
+    partition: Option<i32>,
 }
 
 pub(super) struct Comparison {
@@ -71,9 +74,11 @@ pub(super) struct Comparison {
     keys: HashMap<KeyHash, KeyState>,
     /// Where several rows have one key, the sink may have sent any of them.
     alternatives: HashMap<KeyHash, Vec<u64>>,
+    /// What further partitions have for a key. A reader may apply any of them last.
+    elsewhere: HashMap<KeyHash, BTreeMap<i32, Found>>,
     /// The target's own form of the keys that are not expected.
     extra: HashMap<KeyHash, Vec<u8>>,
-    /// Of `alternatives` and `extra`.
+    /// Of `alternatives`, `elsewhere` and `extra`.
     other_bytes: usize,
     memory: MemoryReservation,
     max_bytes: usize,
@@ -86,6 +91,7 @@ impl Comparison {
             postponed: Vec::new(),
             keys: HashMap::new(),
             alternatives: HashMap::new(),
+            elsewhere: HashMap::new(),
             extra: HashMap::new(),
             other_bytes: 0,
             memory,
@@ -108,10 +114,12 @@ impl Comparison {
             let range = self.range;
             self.keys.retain(|key, _| range.contains(key));
             self.alternatives.retain(|key, _| range.contains(key));
+            self.elsewhere.retain(|key, _| range.contains(key));
             self.extra.retain(|key, _| range.contains(key));
+            let elsewhere = self.elsewhere.values().map(|all| all.len() * PARTITION_BYTES);
             let alternatives = self.alternatives.values().map(|all| all.len() * ENTRY_BYTES);
             let extra = self.extra.values().map(|key| key.len() + ENTRY_BYTES);
-            self.other_bytes = alternatives.chain(extra).sum();
+            self.other_bytes = alternatives.chain(elsewhere).chain(extra).sum();
         }
     }
 
@@ -137,23 +145,18 @@ impl Comparison {
     }
 
     pub fn add_found(&mut self, entries: Vec<TargetEntry>) -> Result<()> {
-        for TargetEntry { key: bytes, value, logged } in entries {
+        for TargetEntry { key: bytes, value, partition } in entries {
             let key = key_hash(&bytes);
             if !self.range.contains(&key) {
                 continue;
             }
             let state = self.keys.entry(key).or_default();
             let is_known = state.found != Found::Nothing;
-            if logged
-                .is_some_and(|(of, time)| is_known && of != state.logged.0 && time < state.logged.1)
-            {
-                continue;
-            }
             let is_alternative =
                 |digest| self.alternatives.get(&key).is_some_and(|all| all.contains(&digest));
-            state.found = match value {
+            let found = match value {
                 // A table has the key twice.
-                _ if is_known && logged.is_none() => Found::Other,
+                _ if is_known && partition.is_none() => Found::Other,
                 TargetValue::Row(of) if state.digest == Some(of) || is_alternative(of) => {
                     Found::Same
                 }
@@ -161,9 +164,16 @@ impl Comparison {
                 TargetValue::Opaque => Found::Opaque,
                 TargetValue::Deleted => Found::Deleted,
             };
-            state.logged = logged.unwrap_or_default();
+            match partition.filter(|_| is_known && partition != state.partition) {
+                None => (state.found, state.partition) = (found, partition),
+                Some(other) => {
+                    let old = self.elsewhere.entry(key).or_default().insert(other, found);
+                    self.other_bytes += old.map_or(PARTITION_BYTES, |_| 0);
+                }
+            }
             self.other_bytes -= self.extra.remove(&key).map_or(0, |old| old.len() + ENTRY_BYTES);
-            if !state.is_expected && state.found != Found::Deleted {
+            if !state.is_expected && (found != Found::Deleted || self.elsewhere.contains_key(&key))
+            {
                 self.other_bytes += bytes.len() + ENTRY_BYTES;
                 self.extra.insert(key, bytes);
             }
@@ -173,12 +183,34 @@ impl Comparison {
 
     pub fn difference(&self, key: &KeyHash) -> Option<Difference> {
         let state = self.keys.get(key).filter(|state| !state.is_changed)?;
-        match (state.is_expected, state.found) {
-            (true, Found::Nothing | Found::Deleted) => Some(Difference::Missing),
-            (true, Found::Other) => Some(Difference::Different),
-            (false, Found::Same | Found::Other | Found::Opaque) => Some(Difference::Extra),
-            (true, Found::Same | Found::Opaque) | (false, Found::Nothing | Found::Deleted) => None,
+        let others = self.elsewhere.get(key).into_iter().flat_map(BTreeMap::values);
+        let mut found = others.chain([&state.found]);
+        let is_absent = found.clone().all(|of| matches!(of, Found::Nothing | Found::Deleted));
+        match (state.is_expected, is_absent) {
+            (true, true) => Some(Difference::Missing),
+            (true, false) if found.all(|of| matches!(of, Found::Same | Found::Opaque)) => None,
+            (true, false) => Some(Difference::Different),
+            (false, false) => Some(Difference::Extra),
+            (false, true) => None,
         }
+    }
+
+    /// Whether the query has several rows with a key. Only the sink knows which it has sent.
+    pub fn is_ambiguous(&self, key: &KeyHash) -> bool {
+        self.alternatives.contains_key(key)
+    }
+
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        let is_scattered = self.elsewhere.keys().any(|key| self.difference(key).is_some());
+        let warnings = [
+            (
+                !self.alternatives.is_empty(),
+                "the query has several rows for some keys; any of them counts as right, and REPAIR \
+                 sends none",
+            ),
+            (is_scattered, "some keys are in several partitions; REPAIR writes only to the sink's"),
+        ];
+        warnings.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned())
     }
 
     /// Whether a row of the query is missing or different.
@@ -189,6 +221,7 @@ impl Comparison {
     /// A difference that has been dealt with.
     pub fn settle(&mut self, key: &KeyHash) {
         self.keys.get_mut(key).into_iter().for_each(|state| state.found = Found::Same);
+        self.elsewhere.remove(key);
     }
 
     /// The keys of the target that the query lacks, unless they have changed.
@@ -212,8 +245,11 @@ mod tests {
 
     fn differences(max_bytes: usize) -> (Vec<(u32, Difference)>, usize) {
         let hash = |key: u32| key_hash(&key.to_be_bytes());
-        let entry =
-            |key: u32, value, logged| TargetEntry { key: key.to_be_bytes().into(), value, logged };
+        let entry = |key: u32, value, partition| TargetEntry {
+            key: key.to_be_bytes().into(),
+            value,
+            partition,
+        };
         let row = |key, digest| entry(key, TargetValue::Row(digest), None);
         let message = |key, value, at| entry(key, value, Some(at));
         let (mut ranges, mut found, mut passes) = (vec![HashRange::default()], Vec::new(), 0);
@@ -233,17 +269,19 @@ mod tests {
                 row(1001, 1),
             ]);
             entries.extend([
-                message(5, TargetValue::Row(2), (0, 9)),
-                message(5, TargetValue::Row(1), (0, 8)),
-                message(6, TargetValue::Row(1), (1, 9)),
-                message(6, TargetValue::Row(2), (0, 8)),
-                message(7, TargetValue::Row(1), (0, 8)),
-                message(7, TargetValue::Deleted, (0, 9)),
-                message(1002, TargetValue::Row(1), (0, 8)),
-                message(1002, TargetValue::Deleted, (0, 9)),
+                message(5, TargetValue::Row(2), 0),
+                message(5, TargetValue::Row(1), 0),
+                message(6, TargetValue::Row(2), 1),
+                message(6, TargetValue::Row(1), 0),
+                message(7, TargetValue::Row(1), 0),
+                message(7, TargetValue::Deleted, 0),
+                message(1002, TargetValue::Row(1), 0),
+                message(1002, TargetValue::Deleted, 0),
+                message(1003, TargetValue::Row(1), 0),
+                message(1003, TargetValue::Deleted, 1),
             ]);
             all.add_found(entries).expect("memory");
-            found.extend((0..1003).filter_map(|key| Some((key, all.difference(&hash(key))?))));
+            found.extend((0..1004).filter_map(|key| Some((key, all.difference(&hash(key))?))));
             ranges.extend(all.postponed);
             passes += 1;
         }
@@ -254,8 +292,15 @@ mod tests {
     #[test]
     fn several_passes_find_what_one_does() {
         use Difference::{Different, Extra, Missing};
-        let wanted =
-            vec![(0, Missing), (1, Different), (2, Different), (7, Missing), (1000, Extra)];
+        let wanted = vec![
+            (0, Missing),
+            (1, Different),
+            (2, Different),
+            (6, Different),
+            (7, Missing),
+            (1000, Extra),
+            (1003, Extra),
+        ];
         assert_eq!(differences(usize::MAX), (wanted.clone(), 1));
         let (found, passes) = differences(100 * ENTRY_BYTES);
         assert!(found == wanted && passes > 10, "{found:?} in {passes} passes");

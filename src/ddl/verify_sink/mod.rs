@@ -15,7 +15,7 @@ use eddyline_connect::Redactor;
 use eddyline_connect::sink_target::{KeyHash, SinkTargetReader, TargetParams};
 use eddyline_env::clock;
 use eddyline_ledger::{MemoryKind, MemoryLedger, MemoryOwner};
-use eddyline_protocol::{JobStatus, Relation, RelationKind};
+use eddyline_protocol::{JobStatus, RelationKind};
 use eddyline_serving::{CancelToken, QueryRun, ReadFreshness};
 use eddyline_session::{AuthorizedConnector, Frontend, Notice, RowStream, Session};
 use eddyline_sql::statement::SinkVerification;
@@ -32,6 +32,7 @@ const MAX_LISTED: usize = 1000;
 const EXTRA_BATCH: usize = 256;
 /// A watch is lost whenever the sink's job restarts.
 const ATTEMPTS: usize = 20;
+const USE_VIEW: &str = "Put the query into a materialized view, and create the sink from that.";
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
@@ -208,19 +209,31 @@ impl Verifier<'_> {
             without_rule: "",
             profile: None,
         };
-        Ok(Box::pin(serving.query(&point, run)).await?.rows)
+        // Where the sink has NULL and an error record, a query fails.
+        let explain = |error: Error| match error.sqlstate().0.get(..2) {
+            Some("21" | "22") => error.with_hint(USE_VIEW),
+            _ => error,
+        };
+        let rows = Box::pin(serving.query(&point, run)).await.map_err(explain)?.rows;
+        Ok(Box::pin(rows.map_err(explain)))
     }
 
     /// Another sink whose rows this one would take for extra.
-    fn other_writer(&self) -> Option<String> {
-        let (own, catalog) = (&self.statement.sink, self.frontend.catalog());
-        let shares = |other: &&std::sync::Arc<Relation>| {
-            let specs = own.spec().zip(other.spec());
-            other.kind() == RelationKind::Sink
-                && other.id != own.id
-                && specs.is_some_and(|(own, other)| eddyline_connect::shares_target(own, other))
-        };
-        catalog.relations.values().find(shares).map(|other| other.name.clone())
+    async fn other_writer(&self, target: &mut SinkTargetReader) -> Result<Option<String>> {
+        let (sink, catalog) = (&self.statement.sink, self.frontend.catalog());
+        let others = catalog.relations.values();
+        for other in others.filter(|of| of.kind() == RelationKind::Sink && of.id != sink.id) {
+            let Some((own, spec)) = sink.spec().zip(other.spec()) else { continue };
+            let is_alike = own.connector == spec.connector
+                || own.writes_documents() && spec.writes_documents()
+                || own.writes_table() && spec.writes_table();
+            if eddyline_connect::shares_target(own, spec)
+                || is_alike && target.reader.is_written_by(spec).await?
+            {
+                return Ok(Some(other.name.clone()));
+            }
+        }
+        Ok(None)
     }
 }
 
@@ -245,6 +258,7 @@ impl Pass<'_> {
         self.note_changed().await?;
         [self.findings.compared, self.findings.changed] = self.comparison.counts();
         self.findings.warnings.extend(self.target.reader.warnings());
+        self.findings.warnings.extend(self.comparison.warnings());
         if self.comparison.lacks_rows() {
             self.find_lacking_rows().await?;
         }
@@ -278,19 +292,29 @@ impl Pass<'_> {
                 if let Some(difference) = difference.filter(|of| *of != Difference::Extra) {
                     self.findings.add(difference, || self.target.key_json(&batch, row));
                     self.comparison.settle(key);
-                    lacking.push(row as u32);
+                    lacking.extend((!self.comparison.is_ambiguous(key)).then_some(row as u32));
                 }
             }
             if self.repairs {
                 self.watch.resend(&take_rows(&batch, &UInt32Array::from(lacking))?, 1).await?;
             }
         }
+        self.note_changed().await?;
+        if self.comparison.lacks_rows() {
+            let message = "the target differs in keys that a second run of the query did not give";
+            return Err(
+                Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message).with_hint(USE_VIEW)
+            );
+        }
         Ok(())
     }
 
     async fn find_extra_rows(&mut self) -> Result<()> {
         let mut extra = self.comparison.take_extra().peekable();
-        let other_writer = self.verifier.other_writer();
+        if extra.peek().is_none() {
+            return Ok(());
+        }
+        let other_writer = self.watch.during(self.verifier.other_writer(&mut self.target)).await?;
         while extra.peek().is_some() {
             let mut rows: Vec<(KeyHash, RecordBatch)> = Vec::new();
             for (hash, key) in extra.by_ref().take(EXTRA_BATCH) {

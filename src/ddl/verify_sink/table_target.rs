@@ -1,12 +1,12 @@
 //! Reads the target of `CREATE SINK .. INTO table`.
 
-use arrow::array::{Array, ArrayRef, RecordBatch};
+use arrow::array::RecordBatch;
 use async_trait::async_trait;
 use eddyline_connect::sink_target::{TargetEntry, TargetReader};
-use eddyline_expr::assignment::assign_or_null;
 use eddyline_protocol::Relation;
 use eddyline_serving::ReadFreshness;
 use eddyline_serving::reader::RelationReader;
+use eddyline_serving::write::rows::assigned;
 use eddyline_session::Frontend;
 use eddyline_types::Result;
 use futures::TryStreamExt;
@@ -23,22 +23,30 @@ pub(super) struct TableTarget {
     pub scan: Option<BoxStream<'static, Result<RecordBatch>>>,
 }
 
+impl TableTarget {
+    /// Finds the rows that the table cannot hold by bisection.
+    fn entries(&self, rows: &RecordBatch) -> Result<Vec<Option<TargetEntry>>> {
+        let columns = rows.columns().iter().zip(&self.columns).map(|(values, at)| {
+            Ok((&self.table.columns[*at].name, assigned(&self.table, *at, values)?, true))
+        });
+        match (columns.collect::<Result<Vec<_>>>(), rows.num_rows()) {
+            (Ok(columns), _) => {
+                let stored = RecordBatch::try_from_iter_with_nullable(columns)?;
+                Ok(TargetEntry::of_rows(&stored, &self.key)?.into_iter().map(Some).collect())
+            }
+            (Err(_), count @ 0..=1) => Ok(vec![None; count]),
+            (Err(_), count) => {
+                let first = self.entries(&rows.slice(0, count / 2))?;
+                Ok([first, self.entries(&rows.slice(count / 2, count - count / 2))?].concat())
+            }
+        }
+    }
+}
+
 #[async_trait]
 impl TargetReader for TableTarget {
     async fn expected(&mut self, rows: &RecordBatch, _: bool) -> Result<Vec<Option<TargetEntry>>> {
-        let assigned = rows.columns().iter().zip(&self.columns).map(|(values, at)| {
-            let column = &self.table.columns[*at];
-            Ok((&column.name, assign_or_null(values, &column.ty.data_type)?, true))
-        });
-        let assigned = assigned.collect::<Result<Vec<_>>>()?;
-        let assigned = RecordBatch::try_from_iter_with_nullable(assigned)?;
-        let fits = |row: usize| {
-            let is_kept =
-                |(own, theirs): (&ArrayRef, &ArrayRef)| own.is_null(row) || theirs.is_valid(row);
-            rows.columns().iter().zip(assigned.columns()).all(is_kept)
-        };
-        let entries = TargetEntry::of_rows(&assigned, &self.key)?.into_iter().enumerate();
-        Ok(entries.map(|(row, entry)| fits(row).then_some(entry)).collect())
+        self.entries(rows)
     }
 
     async fn next(&mut self) -> Result<Option<Vec<TargetEntry>>> {

@@ -125,9 +125,9 @@ impl SinkWatch {
                     let may_see = catalog.may_see_failure(&sink.owner, sink.id);
                     let detail =
                         if may_see { &error } else { eddyline_protocol::visibility::HIDDEN };
-                    return Err(
-                        not_ready(sink, "it cannot deliver its changes").with_detail(detail)
-                    );
+                    let hint = "If the target rejects a row, on_error = 'record' skips it.";
+                    let error = not_ready(sink, "it cannot deliver its changes");
+                    return Err(error.with_detail(detail).with_hint(hint));
                 }
                 Some(_) => {}
                 None => worked_at = clock::now(),

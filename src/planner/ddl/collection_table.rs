@@ -3,7 +3,7 @@
 
 use eddyline_protocol::Catalog;
 use eddyline_protocol::catalog::secret_name;
-use eddyline_protocol::cdc::DROP_WITH_TABLES;
+use eddyline_protocol::cdc::{DROP_WITH_TABLES, INCLUDE_TIMESTAMP};
 use eddyline_sql::bind::Binder;
 use eddyline_sql::bind::names::QualifiedName;
 use eddyline_sql::parse::CreateTree;
@@ -48,6 +48,9 @@ pub(super) fn bind(
         ))
         .with_hint("Create a table for each, and a view with UNION ALL."));
     }
+    if tree.temporary {
+        return Err(Error::unsupported("TEMPORARY is not supported in a captured table"));
+    }
     let ([with], true) = (tree.with_clauses.as_slice(), tree.time_options.is_empty()) else {
         return Err(Error::unsupported(format!(
             "a table with \"{COLLECTION}\" takes one WITH clause, with the options of its source"
@@ -57,7 +60,7 @@ pub(super) fn bind(
     let name = free_source_name(binder.context.catalog, schema, &table.name);
     let source = format!("{}.{}", quote_ident(schema), quote_ident(&name));
     let mut options = tree.options.clone();
-    options.remove(COLLECTION);
+    options.retain(|name, _| name != COLLECTION && name != INCLUDE_TIMESTAMP);
     options.entry(DROP_WITH_TABLES.to_owned()).or_insert_with(|| "true".to_owned());
     let options = Vec::from_iter(options.iter().map(option_text)).join(", ");
     let mut create_table = binder.parsed.text.clone();

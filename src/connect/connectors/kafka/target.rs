@@ -109,8 +109,8 @@ impl KafkaTarget {
             }
             (value, _) => TargetValue::Row(digest([value])),
         };
-        let logged = Some((message.partition(), message.timestamp().to_millis().unwrap_or(0)));
-        Some(TargetEntry { key: message.key()?.to_vec(), value, logged })
+        let partition = Some(message.partition());
+        Some(TargetEntry { key: message.key()?.to_vec(), value, partition })
     }
 
     fn take(

@@ -8,6 +8,7 @@ use crate::sink_target::{
 };
 use arrow::array::RecordBatch;
 use async_trait::async_trait;
+use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, Result};
 use redis::Value;
 use std::collections::BTreeMap;
@@ -30,7 +31,7 @@ fn hash_digest(fields: &BTreeMap<Vec<u8>, Vec<u8>>) -> u64 {
 
 /// SCAN may return a key twice, so each entry replaces an earlier one.
 fn found(key: Vec<u8>, digest: u64) -> TargetEntry {
-    TargetEntry { logged: Some((0, 0)), ..TargetEntry::row(key, digest) }
+    TargetEntry { partition: Some(0), ..TargetEntry::row(key, digest) }
 }
 
 impl RedisTarget {
@@ -156,6 +157,15 @@ impl TargetReader for RedisTarget {
         Ok(Some(
             keys.into_iter().zip(replies).flat_map(|(key, of)| self.entries_of(key, of)).collect(),
         ))
+    }
+
+    /// Any text can follow the start of a template.
+    async fn is_written_by(&mut self, other: &ConnectorSpec) -> Result<bool> {
+        let [own, other] = [&self.params.spec, other].map(|spec| {
+            let Some(template) = spec.encode_options.get("key_format") else { return "{" };
+            template.split(['{', '\\']).next().unwrap_or_default()
+        });
+        Ok(own.starts_with(other) || other.starts_with(own))
     }
 
     async fn key_texts(&mut self, key: &[u8]) -> Result<Option<KeyTexts>> {

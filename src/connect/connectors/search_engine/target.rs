@@ -7,6 +7,7 @@ use arrow::array::RecordBatch;
 use async_trait::async_trait;
 use eddyline_formats::json_rows::JsonRows;
 use eddyline_formats::message::with_trimmed_numbers;
+use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, Result};
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -87,11 +88,11 @@ impl SearchTarget {
         if self.client.spec.index.is_some() { id.into() } else { format!("{index}/{id}").into() }
     }
 
-    fn digest(&self, document: &Value) -> u64 {
+    fn digest(&self, document: &Value, routing: Option<&str>) -> u64 {
         let mut text = String::new();
         let fields = self.params.spec.columns.iter().filter(|column| column.name != mapping::ID);
         fields.for_each(|column| canonical(&document[&column.name], &mut text));
-        digest([Some(text.as_bytes())])
+        digest([Some(text.as_bytes()), routing.map(str::as_bytes)])
     }
 
     /// `None` if the index does not exist.
@@ -147,6 +148,8 @@ impl TargetReader for SearchTarget {
         only_keys: bool,
     ) -> Result<Vec<Option<TargetEntry>>> {
         let key = with_trimmed_numbers(&rows.project(&self.params.key)?)?;
+        let routing = rows.project(self.client.spec.routing_column.as_slice())?;
+        let routing = with_trimmed_numbers(&routing)?;
         let (documents, mut entries) = (JsonRows::new(rows), Vec::new());
         for row in 0..rows.num_rows() {
             let spec = &self.client.spec;
@@ -158,7 +161,9 @@ impl TargetReader for SearchTarget {
             if !only_keys {
                 documents.write_object(row, &mut document);
             }
-            let digest = self.digest(&serde_json::from_slice(&document).unwrap_or_default());
+            let routing = routing.columns().first().and_then(|column| text(column, row));
+            let document = serde_json::from_slice(&document).unwrap_or_default();
+            let digest = self.digest(&document, routing.as_deref().filter(|of| !of.is_empty()));
             entries.push(
                 index.zip(id).map(|(index, id)| TargetEntry::row(self.key(index, &id), digest)),
             );
@@ -177,7 +182,10 @@ impl TargetReader for SearchTarget {
         }
         let entry = |hit: &Value| {
             let key = self.key(&index, hit["_id"].as_str().unwrap_or_default());
-            TargetEntry::row(key, self.digest(&hit["_source"]))
+            // An alias may have a routing of its own.
+            let is_own = self.client.spec.routing_column.is_some() || hit["_index"] == *index;
+            let routing = hit["_routing"].as_str().filter(|_| is_own);
+            TargetEntry::row(key, self.digest(&hit["_source"], routing))
         };
         let entries = Vec::from_iter(hits.iter().map(entry));
         let id = page["_scroll_id"].take();
@@ -200,6 +208,17 @@ impl TargetReader for SearchTarget {
             1 => vec![Some(id.to_owned())],
             _ => split_id(id, &spec.delimiter),
         }))
+    }
+
+    /// Either name may be an alias.
+    async fn is_written_by(&mut self, other: &ConnectorSpec) -> Result<bool> {
+        let (Some(own), Some(other)) = (&self.client.spec.index, other.options.get("index")) else {
+            return Ok(true);
+        };
+        let own = self.client.fields(own).await?.map(|found| found.index);
+        // An index that this user may not see is another one.
+        let other = self.client.request(Method::GET, &[other, "_mapping"], Vec::new()).await?;
+        Ok(own.is_some_and(|own| other.is_success() && !other.json()[own].is_null()))
     }
 
     fn warnings(&self) -> Vec<String> {

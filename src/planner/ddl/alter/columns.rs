@@ -434,9 +434,29 @@ impl AlterTableBinder<'_, '_> {
             self.check_has_no_readers(position)?;
         }
         self.check_new_type(position)?;
+        using.map_or(Ok(()), |using| self.check_keeps_message_keys(position, using))?;
         self.conversions
             .insert(position, using.cloned().or_else(|| self.as_connector_reads(position)));
         self.rewrite("changing the type of a column")
+    }
+
+    /// Later messages must still find the rows of their keys.
+    fn check_keeps_message_keys(&self, position: usize, mut using: &ast::Expr) -> Result<()> {
+        while let ast::Expr::Cast { expr, .. } | ast::Expr::Nested(expr) = using {
+            using = expr;
+        }
+        let name = &self.new.columns[position].name;
+        let is_cast = matches!(using, ast::Expr::Identifier(own) if own.value == *name
+            || own.quote_style.is_none() && own.value.to_lowercase() == *name);
+        let formats = ["upsert", "debezium"];
+        let has_keys = self.new.spec().is_some_and(|spec| formats.contains(&spec.format.as_str()));
+        if is_cast || !has_keys || !self.new.key.contains(&position) {
+            return Ok(());
+        }
+        Err(Error::unsupported(format!(
+            "USING cannot change the values of key column \"{name}\", which messages refer to"
+        ))
+        .with_hint("Use a plain cast, and compute the new key in a view."))
     }
 
     /// A connector reads a time without a zone as UTC, whatever the zone of the session.

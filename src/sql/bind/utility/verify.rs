@@ -6,7 +6,7 @@ use crate::parse::StatementTree;
 use crate::statement::{
     AdminCommand, BoundStatement, ParsedStatement, SelectQuery, SinkVerification,
 };
-use eddyline_protocol::plan::SinkMode;
+use eddyline_protocol::plan::{AggCall, AggFunction, SinkMode};
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{
     Fragment, FragmentGraph, FragmentHead, OperatorKind, Relation, RelationKind,
@@ -93,19 +93,52 @@ pub fn bind_verify(binder: &Binder<'_>, name: &ObjectName) -> Result<BoundStatem
     Ok(BoundStatement::Query(Box::new(bind_text(binder, &text)?)))
 }
 
+/// Why a batch query may give other rows than an operator. A repair with those would be wrong for
+/// good, since the operator never retracts them.
+fn unrepeatable(operator: &OperatorKind) -> Option<&'static str> {
+    use OperatorKind as K;
+    let is_inexact = |call: &AggCall| match call.function {
+        AggFunction::Count | AggFunction::BoolAnd | AggFunction::BoolOr => false,
+        AggFunction::Min | AggFunction::Max => false,
+        AggFunction::Sum | AggFunction::Avg => call.output.is_floating(),
+        AggFunction::OrderedSet(_) | AggFunction::CoMoment(_) => true,
+    };
+    match operator {
+        _ if operator.name() == "EmitOnClose" => Some("has EMIT ON WINDOW CLOSE"),
+        K::Embed(_) | K::FunctionCall(_) => {
+            Some("calls a model, or a function in another language")
+        }
+        K::History(_) => Some("reads a history"),
+        K::HashAgg(node) if node.closes.is_some() => Some("has EMIT ON WINDOW CLOSE"),
+        K::HashAgg(node) => {
+            node.calls.iter().any(is_inexact).then_some("has an aggregate that rounds or has ties")
+        }
+        K::Top(_) | K::Window(_) | K::GroupAgg(_) | K::AsOfJoin(_) => {
+            Some("depends on the order of rows")
+        }
+        K::DynamicFilter(_) => Some("compares with the clock or a watermark"),
+        K::RowId
+        | K::Filter { .. }
+        | K::Project { .. }
+        | K::Expand(_)
+        | K::Unnest(_)
+        | K::PartialAgg(_)
+        | K::Materialize(_)
+        | K::Sink(_)
+        | K::Watermark(_)
+        | K::LateRows(_)
+        | K::DeriveWatermarks(_)
+        | K::VectorIndex(_) => None,
+    }
+}
+
 /// Why a batch query cannot repeat a sink's job.
 fn obstacle(binder: &Binder<'_>, sink: &Relation, graph: &FragmentGraph) -> Option<&'static str> {
     let catalog = binder.context.catalog;
     let of_fragment = |fragment: &Fragment| match fragment.head {
         FragmentHead::Source { .. } => Some("reads a source"),
         FragmentHead::TemporalJoin(_) => Some("has a temporal join"),
-        _ => fragment.chain.iter().find_map(|node| match node.kind {
-            OperatorKind::Embed(_) | OperatorKind::FunctionCall(_) => {
-                Some("calls a model, or a function in another language")
-            }
-            _ if node.kind.name() == "EmitOnClose" => Some("has EMIT ON WINDOW CLOSE"),
-            _ => None,
-        }),
+        _ => fragment.chain.iter().find_map(|node| unrepeatable(&node.kind)),
     };
     let mut inputs =
         Vec::from_iter(sink.depends_on.iter().filter(|id| Some(**id) != sink.target_table()));

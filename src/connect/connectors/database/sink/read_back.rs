@@ -9,6 +9,7 @@ use crate::connectors::database::{TextRows, field};
 use crate::sink_target::{TargetEntry, TargetParams, TargetReader, keyless, texts_of};
 use arrow::array::RecordBatch;
 use async_trait::async_trait;
+use eddyline_protocol::ConnectorSpec;
 use eddyline_types::{Error, Result, SqlState};
 use futures::future::BoxFuture;
 
@@ -22,6 +23,8 @@ const CONVERTED_BYTES: usize = 256 << 10;
 struct Conversion {
     convert: [String; 2],
     print: [&'static str; 2],
+    /// MySQL sorts it by a number, and not by its text.
+    is_numbered: bool,
 }
 
 fn around([before, after]: &[impl AsRef<str>; 2], inner: &str) -> String {
@@ -64,15 +67,23 @@ fn mysql_conversion(row: &[Option<String>], is_mariadb: bool) -> Conversion {
         }
         _ => (Default::default(), CHARACTERS),
     };
-    Conversion { convert, print }
+    Conversion { convert, print, is_numbered: matches!(kind, "enum" | "set") }
 }
 
-/// `row` has the column's name and type. Equal numbers are one key, whatever their scale.
+/// `row` has the column's name and type, and whether a cast to that may cut a value. Equal numbers are one key, whatever their scale.
 fn postgres_conversion(row: &[Option<String>], is_key: bool) -> Conversion {
     let name = field(row, 1);
     let print =
         if is_key && name == "numeric" { ["trim_scale(", ")::text"] } else { ["(", ")::text"] };
-    Conversion { convert: ["CAST(".into(), format!(" AS {name})")], print }
+    let convert = match field(row, 2) {
+        // This fails for a long value, as an assignment does.
+        "t" => [
+            "(SELECT v FROM json_to_record(json_build_object('v', ".into(),
+            format!(")) r(v {name}))"),
+        ],
+        _ => ["CAST(".into(), format!(" AS {name})")],
+    };
+    Conversion { convert, print, is_numbered: false }
 }
 
 pub(crate) struct DatabaseTarget {
@@ -114,7 +125,8 @@ impl DatabaseTarget {
         let sql = &self.sql;
         let described = self.converter.query(&match sql.is_postgres() {
             true => format!(
-                "SELECT attname, format_type(atttypid, atttypmod) FROM pg_attribute WHERE attrelid = {}::regclass AND attnum > 0",
+                "SELECT attname, format_type(atttypid, atttypmod), (atttypmod >= 0 OR t.typtype = 'd' OR e.typtype = 'd') AND coalesce(e.typcategory, t.typcategory) IN ('S', 'V')
+                 FROM pg_attribute JOIN pg_type t ON t.oid = atttypid LEFT JOIN pg_type e ON e.oid = t.typelem WHERE attrelid = {}::regclass AND attnum > 0",
                 sql.options.dialect.literal(&sql.target())
             ),
             false => format!(
@@ -151,10 +163,12 @@ impl DatabaseTarget {
         }
     }
 
-    fn conversion_query(&self, rows: &[Vec<String>]) -> String {
+    fn conversion_query(&self, rows: &[Vec<String>], only_keys: bool) -> String {
         let converted = |at: usize, value: &str| {
-            let Conversion { convert, print } = &self.conversions[at];
-            around(print, &around(convert, value))
+            let Conversion { convert, print, .. } = &self.conversions[at];
+            // A domain may refuse NULL.
+            let is_wanted = !only_keys || self.key.contains(&at);
+            if is_wanted { around(print, &around(convert, value)) } else { "NULL".to_owned() }
         };
         let all = 0..self.conversions.len();
         let numbered = rows.iter().enumerate();
@@ -186,15 +200,17 @@ impl DatabaseTarget {
     fn convert<'a>(
         &'a mut self,
         rows: &'a [Vec<String>],
+        only_keys: bool,
     ) -> BoxFuture<'a, Result<Vec<Option<TargetEntry>>>> {
         Box::pin(async move {
-            match self.converter.query(&self.conversion_query(rows)).await {
+            match self.converter.query(&self.conversion_query(rows, only_keys)).await {
                 Ok(converted) => Ok(converted.iter().map(|row| Some(self.entry(row))).collect()),
                 Err(error) if !rejects_row(&error) => Err(error),
                 Err(_) if rows.len() == 1 => Ok(vec![None]),
                 Err(_) => {
                     let (first, second) = rows.split_at(rows.len() / 2);
-                    Ok([self.convert(first).await?, self.convert(second).await?].concat())
+                    let first = self.convert(first, only_keys).await?;
+                    Ok([first, self.convert(second, only_keys).await?].concat())
                 }
             }
         })
@@ -220,7 +236,13 @@ impl DatabaseTarget {
     fn select(&self) -> String {
         let printed = |at: usize| around(&self.conversions[at].print, &self.sql.name(at));
         let columns = SinkSqlBuilder::list(0..self.conversions.len(), printed);
-        format!("SELECT {columns} FROM {}", self.sql.target())
+        let numbers = self.numbered_keys().map(|at| format!(", {} + 0", self.sql.name(at)));
+        format!("SELECT {columns}{} FROM {}", String::from_iter(numbers), self.sql.target())
+    }
+
+    /// Their numbers follow the columns of a page.
+    fn numbered_keys(&self) -> impl Iterator<Item = usize> {
+        self.sql.options.key.iter().copied().filter(|at| self.conversions[*at].is_numbered)
     }
 
     /// MySQL has cursors only in routines, so its pages go by key.
@@ -237,9 +259,12 @@ impl DatabaseTarget {
     fn after(&self, rows: &TextRows) -> Option<String> {
         let last = rows.last()?;
         self.sql.options.key.iter().rev().fold(None, |later: Option<String>, at| {
-            let (name, text) = (self.sql.name(*at), last[*at].as_deref());
-            let Conversion { convert, print } = &self.conversions[*at];
+            let number = self.numbered_keys().position(|own| own == *at);
+            let text = last[number.map_or(*at, |of| self.conversions.len() + of)].as_deref();
+            let (name, Conversion { convert, print, .. }) =
+                (self.sql.name(*at), &self.conversions[*at]);
             let value = text.map(|text| match print[0].starts_with("CONCAT") {
+                _ if number.is_some() => text.to_owned(),
                 true => format!("X'{}'", &text[2..]),
                 false => around(convert, &self.sql.options.dialect.literal(text)),
             });
@@ -254,7 +279,11 @@ impl DatabaseTarget {
 
 #[async_trait]
 impl TargetReader for DatabaseTarget {
-    async fn expected(&mut self, rows: &RecordBatch, _: bool) -> Result<Vec<Option<TargetEntry>>> {
+    async fn expected(
+        &mut self,
+        rows: &RecordBatch,
+        only_keys: bool,
+    ) -> Result<Vec<Option<TargetEntry>>> {
         let (mut entries, mut part, mut bytes) = (Vec::new(), Vec::new(), 0);
         for row in 0..rows.num_rows() {
             let constants =
@@ -268,11 +297,27 @@ impl TargetReader for DatabaseTarget {
             part.push(constants);
             if part.len() == CONVERTED_ROWS || bytes > CONVERTED_BYTES || row + 1 == rows.num_rows()
             {
-                entries.extend(self.convert(&std::mem::take(&mut part)).await?);
+                entries.extend(self.convert(&std::mem::take(&mut part), only_keys).await?);
                 bytes = 0;
             }
         }
         Ok(entries)
+    }
+
+    /// The other sink may write into a partition of the table, or into its parent.
+    async fn is_written_by(&mut self, other: &ConnectorSpec) -> Result<bool> {
+        let other = TargetOptions::parse(other).ok().filter(|_| self.sql.is_postgres());
+        let Some(other) = other else { return Ok(false) };
+        let dialect = self.sql.options.dialect;
+        let [own, other] = [&self.sql.options.table, &other.table]
+            .map(|table| format!("to_regclass({})", dialect.literal(&dialect.table(table))));
+        let query = format!(
+            "SELECT 1 FROM pg_partition_tree({own}) WHERE relid = {other} UNION ALL SELECT 1 FROM pg_partition_ancestors({own}) WHERE relid = {other}"
+        );
+        match self.converter.query(&query).await {
+            Err(error) if error.sqlstate() == SqlState::INSUFFICIENT_PRIVILEGE => Ok(false),
+            rows => Ok(!rows?.is_empty()),
+        }
     }
 
     async fn next(&mut self) -> Result<Option<Vec<TargetEntry>>> {
