@@ -379,3 +379,14 @@ def test_pages_do_not_overlap(server):
         assert "Vector index scan" in str(server.rows(f"EXPLAIN {query} OFFSET 7"))
         pages = [server.rows(f"{query} OFFSET {7 * page}") for page in range(15)]
         assert len({row for page in pages for row in page}) == 105
+    for limit, condition, size, count in [
+        (20000, "g = 3", 3, 20),
+        (20000, "true", 300, 2000),
+        (100, "g < 10", 6, 200),
+        (100, "true", 300, 2000),
+    ]:
+        server.run(f"SET hnsw.max_scan_tuples = {limit}")
+        query = f"SELECT id FROM items WHERE {condition} ORDER BY v <-> '{point()}' LIMIT {size}"
+        offsets = range(0, count + size, size)
+        rows = [row for at in offsets for row in server.rows(f"{query} OFFSET {at}")]
+        assert (len(rows), len(set(rows))) == (count, count)

@@ -74,7 +74,7 @@ impl DirectRun<'_> {
         Ok(DirectRows { columns: self.columns(&select.output, &rows).await?, count })
     }
 
-    async fn order(
+    pub(super) async fn order(
         &mut self,
         select: &DirectSelect,
         rows: &DirectRows,
