@@ -104,6 +104,11 @@ pub(crate) async fn store_start_positions(
         _ => None,
     });
     let specs = specs.filter(|spec| eddyline_connect::starts_at_subscription(spec));
+    if specs.clone().any(eddyline_connect::is_paused) {
+        let message = "a paused source has no start position; messages that are published before \
+                       RESUME may be skipped";
+        return Some(Notice::warning("01000", message.to_owned()));
+    }
     // Such a reader reports before its subscription is confirmed, and has a split only then.
     let needs_split = specs.map(|spec| spec.acknowledges()).max()?;
     let (job, mut have_started) = (JobId::from(id), false);

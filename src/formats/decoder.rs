@@ -239,10 +239,12 @@ impl MessageDecoder {
         match (context.settings.format, record) {
             (ChangeFormat::Plain, None) => {}
             // Compaction may have removed the delete event before it. A key that does not identify
-            // a row is no error, since that event did.
+            // a row is no error, since that event did. A topic may be keyed by any column, so only
+            // names tell that a key is the table's.
             (ChangeFormat::Debezium, None) => {
                 let deleted = columns.append(|row| {
                     row.delete();
+                    row.needs_named_key = true;
                     context.fill(None, message, JsonProducer::Debezium, row, scratch)
                 });
                 if let Err(unknown @ DecodeFailure::UnknownSchema(_)) = deleted {

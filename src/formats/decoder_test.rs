@@ -161,7 +161,9 @@ fn changes_of_debezium_are_followed() {
         "Delete 8|-|-|-|-|-"
     );
     assert_eq!(bench.row(Some(r#"{"id":8}"#), None), "Delete 8|-|-|-|-|-");
-    assert_eq!(bench.row(None, None), "");
+    for nameless in [None, Some("8"), Some(r#"{"schema":{"type":"int32"},"payload":8}"#)] {
+        assert_eq!(bench.row(nameless, None), "");
+    }
     assert!(bench.row(None, Some(br#"{"op":"t"}"#)).contains("TRUNCATE"));
     assert_eq!(bench.row(None, Some(put)), "Put 1|a|2.00|-|-|-", "a delete leaves nothing behind");
     let toast = br#"{"after":{"id":1,"name":"__debezium_unavailable_value","tags":["__debezium_unavailable_value"]},"op":"u"}"#;

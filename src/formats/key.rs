@@ -22,7 +22,7 @@ pub enum KeyFormat {
 /// The only key column without a value.
 pub(crate) fn only_column(row: &RowBuilder<'_>) -> Result<usize, RecordError> {
     let mut missing = row.missing_key();
-    missing.next().filter(|_| missing.next().is_none()).ok_or_else(|| {
+    missing.next().filter(|_| missing.next().is_none() && !row.needs_named_key).ok_or_else(|| {
         record_error(Error::user(
             SqlState::INVALID_TEXT,
             "the message key is a single value, and the primary key has several columns",

@@ -35,6 +35,8 @@ pub struct Caveat {
     pub cause: String,
     /// A sentence.
     pub remedy: String,
+    /// A setting that may weaken the guarantee cannot be read.
+    pub is_unchecked: bool,
 }
 
 impl Caveat {
@@ -44,7 +46,11 @@ impl Caveat {
     }
 
     pub fn advice(cause: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Caveat { remains: None, cause: cause.into(), remedy: remedy.into() }
+        Caveat { remains: None, cause: cause.into(), remedy: remedy.into(), is_unchecked: false }
+    }
+
+    pub fn unchecked(cause: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Caveat { is_unchecked: true, ..Caveat::advice(cause, remedy) }
     }
 
     /// The text of a warning, if it weakens the guarantee.

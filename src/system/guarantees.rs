@@ -29,6 +29,9 @@ pub(super) fn table(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
             caveats.sort_by_key(|caveat| (caveat.remains.is_none(), caveat.remains));
             let actual = caveats.iter().filter_map(|caveat| caveat.remains);
             let actual = actual.fold(requested.delivery, Ord::min);
+            let is_known = actual < requested.delivery
+                || (check.is_some() || !requested.needs_check)
+                    && !caveats.iter().any(|caveat| caveat.is_unchecked);
             let joined = |part: fn(&Caveat) -> &str, separator: &str| {
                 let text = Vec::from_iter(caveats.iter().map(|of| part(of))).join(separator);
                 let text = Some(text.as_str()).filter(|text| !text.is_empty());
@@ -41,8 +44,7 @@ pub(super) fn table(ctx: SystemTableContext) -> Arc<dyn TableProvider> {
                 kind: relation.kind().name().into(),
                 connector: relation.spec().map(|spec| spec.connector.clone()).unwrap_or_default(),
                 requested: requested.delivery.name().into(),
-                guarantee: (check.is_some() || !requested.needs_check)
-                    .then(|| actual.name().into()),
+                guarantee: is_known.then(|| actual.name().into()),
                 caveat: joined(|of| &of.cause, "; "),
                 remedy: joined(|of| &of.remedy, " "),
                 checked_at: TimestampValue::of_millis(check.map_or(0, |check| check.checked_ms)),

@@ -231,3 +231,27 @@ def test_a_stream_that_ignores_keys(server):
     )
     assert "no order" in server.notices(create)
     expect_guarantee(server, "s", "best effort", "AUTO", is_weakened=True)
+
+
+def test_a_retention_that_is_raised_too_late_hides_no_gap(server):
+    kinesis = Kinesis(1)
+    kinesis.publish([{"id": 1}])
+    server.run(table(kinesis, ", poll_interval = '200ms'"))
+    server.expect("SELECT id FROM t", [("1",)])
+    reads = kinesis.reads
+    until(lambda: kinesis.reads > reads + 3, True)
+    server.run("FLUSH")
+    server.kill()
+    kinesis.publish([{"id": 2}])
+    kinesis.clock, kinesis.horizon = lambda: time.time() + 30 * 3600, 2
+    kinesis.summary["RetentionPeriodHours"] = 168
+    server.start()
+    server.expect(server.errors("t", "message"), lambda rows: "between" in str(rows))
+
+
+def test_create_tries_to_read_and_warns_of_a_paused_start(server):
+    kinesis = Kinesis(1)
+    kinesis.faults["GetRecords"].append(exception("AccessDeniedException"))
+    assert server.refusal(table(kinesis))[0] == "42501"
+    paused = table(kinesis, ", scan.startup.mode = 'latest', paused = 'true'")
+    assert "no start position" in server.notices(paused)

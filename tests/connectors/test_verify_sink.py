@@ -354,3 +354,18 @@ def test_the_rows_of_a_sink_that_names_the_target_otherwise_are_kept(
         lake.deliver(server)
     assert 'sink "other" may have' in server.notices("VERIFY SINK out REPAIR")
     assert [difference for difference, _ in verify(server)] == ["extra"]
+
+
+def test_the_zone_of_a_sink_and_a_key_that_is_not_the_streams(server):
+    server.run(
+        "SET timezone = 'Asia/Tokyo'",
+        "CREATE TABLE t (id INT PRIMARY KEY, at TIMESTAMPTZ)",
+        "CREATE TABLE days (day DATE PRIMARY KEY, id INT)",
+        "INSERT INTO t VALUES (1, '2024-01-02 08:00')",
+        "CREATE SINK out INTO days AS SELECT at::date, id FROM t",
+        "RESET timezone",
+    )
+    assert verify(server) == []
+    server.run("DELETE FROM days")
+    assert verify(server, "REPAIR") == [("missing", '{"day":"2024-01-02"}')]
+    assert "Asia/Tokyo" in str(server.rows("SHOW CREATE SINK out"))

@@ -180,6 +180,7 @@ class Kinesis(AwsService, KinesisEndpoint):
             0,
         )
         self.refuses, self.horizon, self.page = lambda _: False, 0, 10_000
+        self.reads = 0
         self.summary = {
             "StreamCreationTimestamp": self.created,
             "RetentionPeriodHours": 24,
@@ -271,7 +272,7 @@ class Kinesis(AwsService, KinesisEndpoint):
         shard, at, generation = json.loads(request["ShardIterator"])
         if generation != self.generation or shard not in self.shards:
             return exception("ExpiredIteratorException")
-        at = max(at, self.horizon)
+        at, self.reads = max(at, self.horizon), self.reads + 1
         records = self.shards[shard][at : at + self.page]
         has_more = at + len(records) < len(self.shards[shard])
         iterator = (

@@ -54,6 +54,10 @@ def test_without_transactions_write_suffices(server, kafka):
     kafka.grant("WRITE", "TOPIC", topic)
     server.run(sink(f"{kafka.user_options(topic)}, exactly_once = 'false'"))
     expect_delivered(server, 1)
+    server.expect(
+        "SELECT guarantee, remedy FROM eddy_catalog.guarantees",
+        lambda rows: rows[0][0] is None and "DESCRIBE_CONFIGS" in str(rows),
+    )
 
 
 def test_a_deleted_topic_is_named(server, kafka):

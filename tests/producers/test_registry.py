@@ -61,3 +61,39 @@ def test_a_context_behind_oauth(server, broker):
     server.run(create)
     server.expect("SELECT id FROM t", [("1",)])
     assert "s3cret" not in str(server.rows("SHOW CREATE TABLE t"))
+
+
+def test_a_raw_key_is_not_taken_for_a_guid(server, broker):
+    key, topic = b"\1" + b"x" * 19, broker.topic()
+    broker.produce(topic, [(key, b"\0\0\0\0\1" + record(1))])
+    create = table(broker, topic, f"schema.registry = '{Web(lambda *_: FOUND).url}'")
+    server.run(
+        create.replace("id INT", "k BYTEA PRIMARY KEY, id INT").replace(
+            "PLAIN", "UPSERT"
+        )
+    )
+    server.expect("SELECT encode(k, 'hex'), id FROM t", [(key.hex(), "1")])
+
+
+@pytest.mark.full
+def test_keys_keep_their_schema_when_their_subject_gets_a_version(
+    server, broker, registry
+):
+    topic = broker.topic()
+    server.run(
+        "CREATE TABLE t (id INT PRIMARY KEY)",
+        "INSERT INTO t VALUES (1), (2)",
+        f"CREATE SINK s FROM t WITH ({broker.options(topic)}) FORMAT UPSERT ENCODE AVRO ({registry.option})",
+    )
+    assert server.rows("VERIFY SINK s") == []
+    [first] = registry.subjects[f"{topic}-key"]
+    commented = json.loads(registry.schemas[first - 1]["schema"]) | {"doc": "A key."}
+    body = json.dumps({"schema": json.dumps(commented)})
+    registry.handle("POST", f"/subjects/{topic}-key/versions", {}, body)
+    assert server.rows("VERIFY SINK s") == []
+    server.restart()
+    server.run("DELETE FROM t WHERE id = 1", "FLUSH")
+    assert server.rows("VERIFY SINK s") == []
+    assert [value is None for value in dict(broker.read(topic)).values()].count(
+        False
+    ) == 1

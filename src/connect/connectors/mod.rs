@@ -198,9 +198,8 @@ pub fn gives_rows_at_once(spec: &ConnectorSpec) -> bool {
 
 /// Whether a source misses the messages that are published before its reader has started.
 pub fn starts_at_subscription(spec: &ConnectorSpec) -> bool {
-    !is_paused(spec)
-        && (spec.acknowledges()
-            || spec.options.get("scan.startup.mode").is_some_and(|mode| mode == "latest"))
+    spec.acknowledges()
+        || spec.options.get("scan.startup.mode").is_some_and(|mode| mode == "latest")
 }
 
 /// Whether a reader of a replaced source can continue at its offsets.

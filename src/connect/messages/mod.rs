@@ -33,6 +33,8 @@ const MAX_IMPORTS: usize = 1000;
 pub(crate) struct MessageFormat {
     pub(crate) settings: DecoderSettings,
     pub(crate) schemas: SchemaOrigin,
+    /// A key may be any bytes.
+    has_raw_keys: bool,
 }
 
 impl MessageFormat {
@@ -79,7 +81,14 @@ impl MessageFormat {
                 .for_each(|text| text.clone_into(&mut settings.placeholder));
         }
         encodings::finish(spec, options)?;
-        Ok(MessageFormat { settings, schemas })
+        let is_binary = |at: usize| {
+            spec.columns
+                .get(at)
+                .is_some_and(|of| of.ty.data_type == arrow::datatypes::DataType::Binary)
+        };
+        let has_raw_keys =
+            settings.key != KeyFormat::Auto || matches!(spec.key[..], [only] if is_binary(only));
+        Ok(MessageFormat { settings, schemas, has_raw_keys })
     }
 
     /// A decoder into these columns.
@@ -93,6 +102,7 @@ impl MessageFormat {
             schemas: self.schemas.clone(),
             glue_versions: GlueVersions::default(),
             guids: Default::default(),
+            has_raw_keys: self.has_raw_keys,
         })
     }
 }
@@ -103,6 +113,7 @@ pub(crate) struct RegistryDecoder {
     schemas: SchemaOrigin,
     glue_versions: GlueVersions,
     guids: schema_guids::SchemaGuids,
+    has_raw_keys: bool,
 }
 
 impl RegistryDecoder {
@@ -136,7 +147,8 @@ impl RegistryDecoder {
                 .map(|value| self.glue_versions.reframe(value)?.ok_or_else(lacks_header))
                 .transpose()?;
         } else if self.has_registry() {
-            reframed = [key, value].map(|part| self.guids.reframe(part?));
+            reframed = [(key, self.has_raw_keys), (value, false)]
+                .map(|(part, may_be_raw)| self.guids.reframe(part?, may_be_raw));
         }
         decode(
             &mut self.decoder,

@@ -190,7 +190,13 @@ impl SchemaRegistry {
                 Err(replica.unavailable(format_args!("no answer within {} s", limit.as_secs())))
             })
         });
-        futures::future::try_join_all(probes).await.map(drop)
+        let answers = futures::future::join_all(probes).await;
+        let has_working = answers.iter().any(Result::is_ok);
+        answers.into_iter().try_for_each(|answer| match answer {
+            // A login that one replica refuses is not a wrong one.
+            Err(error) if has_working => Err(Error::unavailable(error.message())),
+            answer => answer.map(drop),
+        })
     }
 
     async fn build_request(
@@ -293,6 +299,11 @@ impl SchemaRegistry {
             Some(found) => self.resolve(&found, kind).await,
             None => Ok(Err(missing(format_args!("schema {guid}")))),
         }
+    }
+
+    pub(crate) async fn has_several_versions(&self, subject: &str) -> Result<bool> {
+        let path = ["subjects", &self.subject(subject), "versions", "latest"];
+        Ok(self.request(&path, None).await?.is_some_and(|of| of["version"].as_u64() > Some(1)))
     }
 
     /// The newest schema of a subject, with its ID.

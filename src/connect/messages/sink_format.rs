@@ -126,6 +126,19 @@ impl SinkFormat {
         })
     }
 
+    /// The encoder of keys for one schema of the registry. Fails if that cannot hold them.
+    pub(crate) fn key_encoder(
+        &self,
+        key_columns: &[usize],
+        schema: &SchemaSource,
+        id: u32,
+    ) -> Result<RowEncoder> {
+        let fields: &Fields = &key_columns.iter().map(|at| self.fields[*at].clone()).collect();
+        let subject = String::new();
+        MessagePart { subject, name: "Key", fields, message: None, is_event: false }
+            .encoder(schema, Some(id))
+    }
+
     async fn part(&self, part: MessagePart<'_>) -> Result<RowEncoder> {
         if let Some(glue) = &self.schemas.glue {
             let (header, schema) = glue.latest().await?;

@@ -153,6 +153,7 @@ impl RowBatchBuilder {
             index: *rows,
             action: RowAction::Put,
             only_key: false,
+            needs_named_key: false,
             placeholder: None,
         };
         let filled = fill(&mut row).and_then(|()| Ok(row.complete()?));
@@ -244,6 +245,8 @@ pub struct RowBuilder<'a> {
     action: RowAction,
     /// Only unset key columns are read.
     only_key: bool,
+    /// A key that is a single value, without a field's name, fills no column.
+    pub(crate) needs_named_key: bool,
     placeholder: Option<ToastPlaceholder>,
 }
 

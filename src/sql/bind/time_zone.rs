@@ -37,6 +37,8 @@ impl Binder<'_> {
             let option = options.join(", ");
             let (skip, added) = if text[at..].starts_with('(') {
                 (1, format!("{option}, "))
+            } else if at == text.len() {
+                (0, format!(" WITH ({option})"))
             } else {
                 (0, format!("WITH ({option}) "))
             };

@@ -376,6 +376,9 @@ fn parse_relation(
         || parse_connector_clause(c, &mut tree)?
         || parse_input_clause(c, &mut tree)?
     {}
+    if kind == RelationKind::Sink {
+        tree.options_at.get_or_insert(c.byte().min(c.byte_range().1) - c.byte_range().0);
+    }
     if has_no_columns && discovers_columns(&tree) {
         let (start, end) = c.byte_range();
         let after = &c.text()[columns_at..end];

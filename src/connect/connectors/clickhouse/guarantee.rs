@@ -62,7 +62,7 @@ impl ClickHouseClient {
                 let Some((target, [engine, definition])) = self.view_target(&view).await? else {
                     let cause =
                         format!("the target of materialized view \"{name}\" cannot be checked");
-                    caveats.push(Caveat::advice(
+                    caveats.push(Caveat::unchecked(
                         cause,
                         "Grant SHOW TABLES on the view and its target.",
                     ));
@@ -87,7 +87,7 @@ impl ClickHouseClient {
         let query = format!("SELECT 1 FROM {table} WHERE {version} > {max_version} LIMIT 1");
         let response = self.send(query.into(), &[]).await?;
         Ok(match super::exception_code(&response) {
-            Some(super::ACCESS_DENIED) => Some(Caveat::advice(
+            Some(super::ACCESS_DENIED) => Some(Caveat::unchecked(
                 "the versions of other writers cannot be checked",
                 "Grant SELECT on the table.",
             )),

@@ -6,7 +6,7 @@
 //! Reading order: this file and `connection` (options), [`client`] (librdkafka), `tokens` (OAuth
 //! and IAM), `metadata`, `topics`, `fingerprints` (log identity), [`partitions`] (start offsets),
 //! `discovery`, `ends` and `lag`, `tombstones`, [`reader`], [`sink`], `sink_check`, `settings` (guarantees),
-//! `target` (VERIFY SINK).
+//! `key_schema`, `target` (VERIFY SINK), and `scan` for these two.
 
 mod client;
 mod connection;
@@ -14,11 +14,13 @@ mod describe_unsafe;
 mod discovery;
 mod ends;
 mod fingerprints;
+mod key_schema;
 mod lag;
 mod message;
 mod metadata;
 mod partitions;
 mod reader;
+mod scan;
 mod send_window;
 mod settings;
 mod sink;

@@ -158,7 +158,7 @@ pub(super) async fn inspect_sink(peer: PeerCheck) -> Result<Vec<Caveat>> {
     let KafkaSinkSpec { connection, topic, .. } = KafkaSinkSpec::parse(&peer.spec)?;
     let described = connection.describe(&[ResourceSpecifier::Topic(&topic)]).await?.pop();
     let Some(settings) = described.filter(ResourceSettings::is_known) else {
-        return Ok(vec![unknown_settings(&topic)]);
+        return Ok(vec![Caveat { is_unchecked: true, ..unknown_settings(&topic) }]);
     };
     let mut caveats = Vec::new();
     if settings.elects_unclean_leaders() {

@@ -201,7 +201,7 @@ impl KafkaWriter {
     pub(crate) async fn open(opening: SinkWriterParams) -> Result<Self> {
         let spec = KafkaSinkSpec::parse(&opening.spec)?;
         spec.connection.check_token().await?;
-        let encoder = spec.format.encoder(&spec.topic, &opening.key, &opening.name).await?;
+        let encoder = spec.encoder(&opening.key, &opening.name).await?;
         let topic = spec.topic_settings().await;
         let topic_limit = topic.get("max.message.bytes");
         let limit = spec.max_message_bytes.or(topic_limit);

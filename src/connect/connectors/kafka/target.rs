@@ -1,10 +1,8 @@
 //! Reads the topic of an upsert sink back: the last committed message of each key.
 
-use super::client::{Consumer, consumer_settings, create};
 use super::message::KafkaMessage;
-use super::metadata::{AclOperation, TopicMetadata};
-use super::partitions::TIMEOUT;
-use super::sink::{KafkaSinkSpec, blocking};
+use super::scan::{ScanExtent, TopicScan};
+use super::sink::KafkaSinkSpec;
 use crate::messages::rows::{MessageColumns, MessageOutcome, MessageRows};
 use crate::options::OptionReader;
 use crate::sink_target::{
@@ -12,25 +10,13 @@ use crate::sink_target::{
 };
 use arrow::array::{Int16Array, RecordBatch};
 use async_trait::async_trait;
-use eddyline_env::clock;
 use eddyline_formats::message::MessageEncoder;
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::plan::{SinkMode, change};
 use eddyline_types::{Error, Result};
-use futures::{FutureExt, StreamExt};
 use rdkafka::Message;
-use rdkafka::consumer::Consumer as _;
-use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
 use rdkafka::message::{BorrowedMessage, OwnedMessage, Timestamp};
-use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
 
-const BATCH_MESSAGES: usize = 8192;
-const IDLE_INTERVAL: Duration = Duration::from_millis(100);
-/// Above Kafka's default `transaction.timeout.ms`: another producer's transaction holds the scan.
-const STALL_TIMEOUT: Duration = Duration::from_secs(90);
 /// A registry's magic byte and schema ID.
 const SCHEMA_PREFIX_BYTES: usize = 5;
 
@@ -40,9 +26,9 @@ pub(super) struct KafkaTarget {
     encoder: MessageEncoder,
     /// What a value starts with if it has the sink's present schema.
     schema_prefix: Option<Vec<u8>>,
-    consumer: Option<Arc<Consumer>>,
-    /// The high watermark of each partition that is not read yet.
-    ends: BTreeMap<i32, i64>,
+    /// The same for a key.
+    key_prefix: Option<Vec<u8>>,
+    scan: Option<TopicScan>,
     keys: Option<MessageRows>,
     has_other_schemas: bool,
 }
@@ -54,52 +40,25 @@ impl KafkaTarget {
         }
         let spec = KafkaSinkSpec::parse(&params.spec)?;
         Ok(KafkaTarget {
-            encoder: spec.format.encoder(&spec.topic, &params.key, "").await?,
+            encoder: spec.encoder(&params.key, "").await?,
             params,
             spec,
             schema_prefix: None,
-            consumer: None,
-            ends: BTreeMap::new(),
+            key_prefix: None,
+            scan: None,
             keys: None,
             has_other_schemas: false,
         })
     }
 
-    /// The last stable offset may be before what the sink has committed, so the ends come from a
-    /// client that reads uncommitted messages.
-    async fn start(&mut self) -> Result<Arc<Consumer>> {
-        let (connection, topic) = (self.spec.connection.clone(), self.spec.topic.clone());
-        let mut config = consumer_settings(&connection, None)?;
-        config.set("auto.offset.reset", "earliest").set("fetch.queue.backoff.ms", "10");
-        let consumer: Arc<Consumer> = create(&connection, &config)?;
-        let client: Arc<Consumer> =
-            create(&connection, config.set("isolation.level", "read_uncommitted"))?;
-        let reader = consumer.clone();
-        let assign = move || {
-            let timeout = connection.timeout(TIMEOUT);
-            let metadata = TopicMetadata::of_topics(client.client(), [&topic], timeout)?;
-            metadata.check_acls(client.client(), &[AclOperation::Read], timeout)?;
-            let failed = |e| client.context().unavailable("could not read the topic", &e);
-            let (mut ends, mut list) = (BTreeMap::new(), TopicPartitionList::new());
-            for partition in metadata.partitions.values().flatten().copied() {
-                let (low, high) =
-                    client.fetch_watermarks(&topic, partition, timeout).map_err(failed)?;
-                if low < high {
-                    list.add_partition_offset(&topic, partition, Offset::Offset(low))
-                        .map_err(failed)?;
-                    ends.insert(partition, high);
-                }
-            }
-            reader.assign(&list).map_err(failed).map(|()| ends)
-        };
-        self.ends = blocking(assign).await?;
-        Ok(self.consumer.insert(consumer).clone())
-    }
-
-    fn entry(&mut self, message: &BorrowedMessage<'_>) -> Option<TargetEntry> {
-        let end = *self.ends.get(&message.partition())?;
-        if message.offset() + 1 >= end {
-            self.ends.remove(&message.partition());
+    fn entry(&mut self, message: &BorrowedMessage<'_>) -> Result<Option<TargetEntry>> {
+        let Some(key) = message.key() else { return Ok(None) };
+        if let ([0, _, _, _, _, ..], Some(own)) = (key, &self.key_prefix)
+            && !key.starts_with(own)
+        {
+            return Err(Error::unsupported("the topic has keys of several key schemas")
+                .with_detail("Partitioning and compaction take those for different keys.")
+                .with_hint("Create the sink again with an empty topic."));
         }
         let value = match (message.payload(), &self.schema_prefix) {
             (None, _) => TargetValue::Deleted,
@@ -110,25 +69,7 @@ impl KafkaTarget {
             (value, _) => TargetValue::Row(digest([value])),
         };
         let partition = Some(message.partition());
-        Some(TargetEntry { key: message.key()?.to_vec(), value, partition })
-    }
-
-    fn take(
-        &mut self,
-        consumer: &Consumer,
-        message: KafkaResult<BorrowedMessage<'_>>,
-    ) -> Result<Option<TargetEntry>> {
-        match message {
-            Ok(message) => Ok(self.entry(&message)),
-            Err(KafkaError::MessageConsumption(
-                code @ RDKafkaErrorCode::TopicAuthorizationFailed,
-            )) => {
-                let error = KafkaError::MessageConsumption(code);
-                Err(consumer.context().unavailable("could not read the topic", &error))
-            }
-            // The client retries, and a stall ends the scan.
-            Err(_) => Ok(None),
-        }
+        Ok(Some(TargetEntry { key: key.to_vec(), value, partition }))
     }
 
     /// A decoder of keys, as a source would have.
@@ -167,6 +108,9 @@ impl TargetReader for KafkaTarget {
                 self.schema_prefix = prefix.map(<[u8]>::to_vec);
             }
             let key = message.key.unwrap_or_default().to_vec();
+            if has_registry && self.key_prefix.is_none() {
+                self.key_prefix = key.get(..SCHEMA_PREFIX_BYTES).map(<[u8]>::to_vec);
+            }
             entries[message.row] = Some(TargetEntry::row(key, digest([message.value])));
             Ok(())
         })?;
@@ -174,42 +118,16 @@ impl TargetReader for KafkaTarget {
     }
 
     async fn next(&mut self) -> Result<Option<Vec<TargetEntry>>> {
-        let consumer = match self.consumer.clone() {
-            Some(consumer) => consumer,
-            None => self.start().await?,
+        let mut scan = match self.scan.take() {
+            Some(scan) => scan,
+            None => TopicScan::start(&self.spec, ScanExtent::Whole).await?,
         };
-        let (mut messages, began) = (consumer.stream(), clock::now());
-        while !self.ends.is_empty() {
-            let mut next = clock::timeout(IDLE_INTERVAL, messages.next()).await.flatten();
-            let (mut entries, mut count) = (Vec::new(), 0);
-            while let Some(message) = next {
-                count += usize::from(message.is_ok());
-                entries.extend(self.take(&consumer, message)?);
-                next = (count < BATCH_MESSAGES)
-                    .then(|| messages.next().now_or_never())
-                    .flatten()
-                    .flatten();
-            }
-            if count > 0 {
-                return Ok(Some(entries));
-            }
-            // The client passes transaction markers in silence.
-            for found in consumer.position().iter().flat_map(TopicPartitionList::elements) {
-                let end = self.ends.get(&found.partition());
-                if matches!((found.offset(), end), (Offset::Offset(at), Some(end)) if at >= *end) {
-                    self.ends.remove(&found.partition());
-                }
-            }
-            if let Some(partition) =
-                self.ends.keys().next().filter(|_| began.elapsed() > STALL_TIMEOUT)
-            {
-                let message =
-                    format!("partition {partition} of the topic cannot be read to its end");
-                return Err(Error::unavailable(message)
-                    .with_hint("Check its leader, and open transactions."));
-            }
-        }
-        Ok(None)
+        let mut entries = Vec::new();
+        let mut visit =
+            |message: &BorrowedMessage<'_>| self.entry(message).map(|entry| entries.extend(entry));
+        let has_read = scan.next(&mut visit).await?;
+        self.scan = Some(scan);
+        Ok(has_read.then_some(entries))
     }
 
     async fn key_texts(&mut self, key: &[u8]) -> Result<Option<KeyTexts>> {

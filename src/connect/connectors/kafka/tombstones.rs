@@ -26,7 +26,10 @@ fn note_name(split: &str) -> String {
 struct PartitionTimes {
     /// All that was written before has been read, or came before the reader's first message.
     read_until: u64,
-    stored: u64,
+    /// The topic's `delete.retention.ms` at that time. It may have been raised since.
+    retention: Option<u64>,
+    /// These two, as the note has them.
+    stored: (u64, Option<u64>),
     /// An end of the log that is not reached yet, and a time before it was seen.
     awaited: Option<(i64, u64)>,
     is_reported: bool,
@@ -50,16 +53,19 @@ impl TombstoneWatch {
         offsets: &Offsets,
         last_ms: Option<i64>,
     ) {
-        let stored = offsets.get(&note_name(split)).and_then(|time| time.parse().ok());
-        if let Some(time) = stored.or(last_ms.map(|time| time.max(0) as u64)) {
-            self.start(partition, time).is_restored = true;
+        let note = offsets.get(&note_name(split)).map_or("", String::as_str);
+        let mut numbers = note.split(' ').map_while(|number| number.parse().ok());
+        if let Some(time) = numbers.next().or(last_ms.map(|time| time.max(0) as u64)) {
+            let times = self.start(partition, time);
+            (times.is_restored, times.retention) = (true, numbers.next());
         }
     }
 
     fn start(&mut self, partition: PartitionKey, time: u64) -> &mut PartitionTimes {
         let new = PartitionTimes {
             read_until: time,
-            stored: 0,
+            retention: None,
+            stored: (0, None),
             awaited: None,
             is_reported: false,
             is_restored: false,
@@ -79,8 +85,12 @@ impl TombstoneWatch {
         offset: i64,
         (end, seen): (i64, u64),
     ) -> Option<(String, String)> {
-        let interval = (self.retention(topic)? / NOTES_PER_RETENTION).max(MIN_NOTE_INTERVAL_MS);
+        let retention = self.retention(topic);
+        // A topic that is no longer compacted is watched until the reader has caught up.
+        retention.or_else(|| self.partitions.get(&partition)?.retention)?;
+        let interval = retention.map_or(0, |of| of / NOTES_PER_RETENTION).max(MIN_NOTE_INTERVAL_MS);
         let times = self.start(partition, seen);
+        times.retention = times.retention.or(retention);
         for (_, time) in [
             times.awaited.take_if(|(end, _)| offset >= *end),
             (offset >= end).then_some((end, seen)),
@@ -89,28 +99,31 @@ impl TombstoneWatch {
         .flatten()
         {
             times.read_until = times.read_until.max(time);
-            (times.is_reported, times.is_restored) = (false, false);
+            (times.is_reported, times.is_restored, times.retention) = (false, false, retention);
         }
         if offset < end {
             times.awaited.get_or_insert((end, seen));
         }
-        (times.read_until >= times.stored + interval).then(|| {
-            times.stored = times.read_until;
-            (note_name(&split()), times.stored.to_string())
+        let is_due = times.read_until >= times.stored.0 + interval;
+        (is_due || times.retention != times.stored.1).then(|| {
+            times.stored = (times.read_until, times.retention);
+            let retention = times.retention.map(|of| format!(" {of}")).unwrap_or_default();
+            (note_name(&split()), format!("{}{retention}", times.read_until))
         })
     }
 
     /// Describes a hole in the offsets that may have had a tombstone. Only the first one is
     /// reported, until the reader has made up for its delay.
     pub fn check_hole(&mut self, partition: PartitionKey, topic: &str, now: u64) -> Option<String> {
-        let retention = self.retention(topic)?;
+        let present = self.retention(topic);
         let times = self.partitions.get_mut(&partition)?;
+        let retention = present.into_iter().chain(times.retention).min()?;
         let limit = if times.is_restored { retention } else { retention.max(RESOLUTION_MS) };
         let is_late = now.saturating_sub(times.read_until) >= limit;
         (is_late && !std::mem::replace(&mut times.is_reported, true)).then(|| {
             format!(
                 "deletes may have been compacted away before they were read: the reader was more \
-                 than {retention} ms behind, which is the topic's delete.retention.ms"
+                 than {retention} ms behind, which was the topic's delete.retention.ms"
             )
         })
     }
@@ -132,8 +145,9 @@ mod tests {
             assert_eq!(watch.check_hole(key, "t", hour as u64 * HOUR), None);
         }
         for (hour, is_reported) in [(110, false), (124, true)] {
-            let mut restarted =
-                TombstoneWatch { retentions: watch.retentions.clone(), ..Default::default() };
+            // Raising the retention during an outage brings nothing back.
+            let retentions = [("t".into(), Some(1000 * HOUR))].into();
+            let mut restarted = TombstoneWatch { retentions, ..Default::default() };
             restarted.restore(key, "0", &notes, Some(0));
             assert_eq!(restarted.check_hole(key, "t", hour * HOUR).is_some(), is_reported);
             assert_eq!(restarted.check_hole(key, "t", hour * HOUR), None);

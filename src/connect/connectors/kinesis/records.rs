@@ -5,7 +5,7 @@ use crate::messages::feed::FeedMessage;
 use bytes::Bytes;
 use eddyline_env::clock;
 use eddyline_objects::HttpResponse;
-use eddyline_types::Result;
+use eddyline_types::{Error, Result, SqlState};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::borrow::Cow;
@@ -131,6 +131,22 @@ impl KinesisClient {
             }
             let Value::String(token) = &page["NextToken"] else { return Ok((all, listed_ms)) };
             request = json!({ "NextToken": token });
+        }
+    }
+
+    /// Fails only for a missing privilege, since other faults may pass.
+    pub(super) async fn check_may_read(&self, shard: &str) -> Result<()> {
+        let read = async {
+            let request = json!({ "ShardId": shard, "ShardIteratorType": "LATEST" });
+            let found = self.call("GetShardIterator", request).await?.json();
+            self.call("GetRecords", json!({ "ShardIterator": found["ShardIterator"], "Limit": 1 }))
+                .await
+        };
+        match read.await {
+            Err(exception) if exception.name == "AccessDeniedException" => {
+                Err(Error::user(SqlState::INSUFFICIENT_PRIVILEGE, exception.error.message()))
+            }
+            _ => Ok(()),
         }
     }
 

@@ -70,11 +70,18 @@ pub(crate) async fn check_connection(source: ConnectorSpec) -> Result<()> {
     spec.columns.check_schema(&source).await?;
     let client = spec.address.client()?;
     client.summary().await?;
-    client.shards().await.map(drop)
+    match client.shards().await?.0.pop_last() {
+        Some((id, _)) => client.check_may_read(&id).await,
+        None => Ok(()),
+    }
 }
 
 fn time_note(shard: &str) -> String {
     format!("-time {shard}")
+}
+
+fn retention_note(shard: &str) -> String {
+    format!("-retention {shard}")
 }
 
 fn unread_note(shard: &str) -> String {
@@ -90,7 +97,8 @@ pub(crate) fn open(source: &ConnectorSpec, start: ReaderStart) -> Result<Box<dyn
         let shard =
             ShardState::new(offset, stored_number(&start.offsets, &time_note(id))?.unwrap_or(0));
         let has_unread = stored_number(&start.offsets, &unread_note(id))? == Some(1);
-        shards.insert(id.clone(), ShardState { has_unread, ..shard });
+        let retention_ms = stored_number(&start.offsets, &retention_note(id))?.unwrap_or(u64::MAX);
+        shards.insert(id.clone(), ShardState { has_unread, retention_ms, ..shard });
     }
     let created_ms = stored_number(&start.offsets, CREATED_NOTE)?;
     feed::open(
@@ -105,6 +113,8 @@ struct ShardState {
     offset: String,
     /// All that arrived before this time is read. In Unix milliseconds; 0 if unknown.
     read_until_ms: u64,
+    /// The stream's retention at the last read. It may have been raised since.
+    retention_ms: u64,
     description: ShardDescription,
     iterator: Option<String>,
     /// The last read has not shown that nothing follows the offset.
@@ -124,6 +134,7 @@ impl ShardState {
             offset: offset.to_owned(),
             read_until_ms,
             description: ShardDescription::default(),
+            retention_ms: u64::MAX,
             has_unread: false,
             is_checking: false,
             iterator: None,
@@ -272,7 +283,12 @@ impl KinesisFeed {
         let first = records.messages.front().and_then(|first| first.millis);
         let next = first.map_or(now.saturating_sub(records.behind_ms), |millis| millis as u64);
         shard.is_checking |= is_new_iterator;
-        let gap = shard.check_gap(id, &records, next, now.saturating_sub(self.retention_ms));
+        let horizon = now.saturating_sub(self.retention_ms.min(shard.retention_ms));
+        let gap = shard.check_gap(id, &records, next, horizon);
+        if !shard.is_checking && shard.retention_ms != self.retention_ms {
+            shard.retention_ms = self.retention_ms;
+            batch.before.insert(retention_note(id), self.retention_ms.to_string());
+        }
         gap.into_iter().for_each(|gap| batch.note_gap(gap));
         let ShardRecords { messages, resent, iterator, behind_ms, .. } = records;
         for sequence in &resent {

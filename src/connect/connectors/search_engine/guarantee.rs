@@ -64,7 +64,7 @@ impl SearchClient {
             }
             let Some(found) = self.read(&["_ingest", "pipeline", &name]).await? else {
                 let cause = format!("ingest pipeline \"{name}\" cannot be read");
-                return Ok(Some(Caveat::advice(cause, "Allow the user to read pipelines.")));
+                return Ok(Some(Caveat::unchecked(cause, "Allow the user to read pipelines.")));
             };
             if moves_documents(&found[&name], &mut open) {
                 return Ok(Some(moved_documents(format_args!("ingest pipeline \"{name}\""))));
@@ -81,7 +81,7 @@ pub(super) async fn inspect(peer: PeerCheck) -> Result<Vec<Caveat>> {
     let Some((written, described)) = found.as_object().and_then(|all| all.iter().next_back())
     else {
         let cause = format!("the settings of \"{index}\" cannot be read");
-        return Ok(vec![Caveat::advice(cause, "Allow the user to read them.")]);
+        return Ok(vec![Caveat::unchecked(cause, "Allow the user to read them.")]);
     };
     let settings = &described["settings"]["index"];
     let mut caveats = Vec::new();

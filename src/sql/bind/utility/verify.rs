@@ -6,6 +6,8 @@ use crate::parse::StatementTree;
 use crate::statement::{
     AdminCommand, BoundStatement, ParsedStatement, SelectQuery, SinkVerification,
 };
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::logical_expr::{Distinct, LogicalPlan};
 use eddyline_protocol::plan::{AggCall, AggFunction, SinkMode};
 use eddyline_protocol::privileges::{Privilege, PrivilegeObject};
 use eddyline_protocol::{
@@ -93,9 +95,25 @@ pub fn bind_verify(binder: &Binder<'_>, name: &ObjectName) -> Result<BoundStatem
     Ok(BoundStatement::Query(Box::new(bind_text(binder, &text)?)))
 }
 
+const ORDERED: &str = "depends on the order of rows";
+
+/// Whether a query asks for a top-N. The planner also adds one to keep a row for each key of a sink.
+fn picks_rows(query: &SelectQuery) -> bool {
+    let search = query.query.plan.apply_with_subqueries(|node| {
+        Ok(match node {
+            LogicalPlan::Window(_)
+            | LogicalPlan::Limit(_)
+            | LogicalPlan::Sort(_)
+            | LogicalPlan::Distinct(Distinct::On(_)) => TreeNodeRecursion::Stop,
+            _ => TreeNodeRecursion::Continue,
+        })
+    });
+    !matches!(search, Ok(TreeNodeRecursion::Continue))
+}
+
 /// Why a batch query may give other rows than an operator. A repair with those would be wrong for
 /// good, since the operator never retracts them.
-fn unrepeatable(operator: &OperatorKind) -> Option<&'static str> {
+fn unrepeatable(operator: &OperatorKind, picks_rows: bool) -> Option<&'static str> {
     use OperatorKind as K;
     let is_inexact = |call: &AggCall| match call.function {
         AggFunction::Count | AggFunction::BoolAnd | AggFunction::BoolOr => false,
@@ -113,9 +131,8 @@ fn unrepeatable(operator: &OperatorKind) -> Option<&'static str> {
         K::HashAgg(node) => {
             node.calls.iter().any(is_inexact).then_some("has an aggregate that rounds or has ties")
         }
-        K::Top(_) | K::Window(_) | K::GroupAgg(_) | K::AsOfJoin(_) => {
-            Some("depends on the order of rows")
-        }
+        K::Window(_) | K::GroupAgg(_) | K::AsOfJoin(_) => Some(ORDERED),
+        K::Top(_) => picks_rows.then_some(ORDERED),
         K::DynamicFilter(_) => Some("compares with the clock or a watermark"),
         K::RowId
         | K::Filter { .. }
@@ -133,12 +150,17 @@ fn unrepeatable(operator: &OperatorKind) -> Option<&'static str> {
 }
 
 /// Why a batch query cannot repeat a sink's job.
-fn obstacle(binder: &Binder<'_>, sink: &Relation, graph: &FragmentGraph) -> Option<&'static str> {
+fn obstacle(
+    binder: &Binder<'_>,
+    sink: &Relation,
+    graph: &FragmentGraph,
+    picks_rows: bool,
+) -> Option<&'static str> {
     let catalog = binder.context.catalog;
     let of_fragment = |fragment: &Fragment| match fragment.head {
         FragmentHead::Source { .. } => Some("reads a source"),
         FragmentHead::TemporalJoin(_) => Some("has a temporal join"),
-        _ => fragment.chain.iter().find_map(|node| unrepeatable(&node.kind)),
+        _ => fragment.chain.iter().find_map(|node| unrepeatable(&node.kind, picks_rows)),
     };
     let mut inputs =
         Vec::from_iter(sink.depends_on.iter().filter(|id| Some(**id) != sink.target_table()));
@@ -175,14 +197,16 @@ pub fn bind_verify_sink(
     if !matches!(mode, Some(SinkMode::Upserts | SinkMode::Appends)) {
         return Err(Error::unsupported("VERIFY SINK needs a sink that upserts by key"));
     }
-    if let Some(obstacle) = obstacle(binder, sink, &job.graph) {
+    let definition = quoted(&format!("{}{DEFINITION}", sink.name));
+    let text = format!("SELECT * FROM {}.{definition}", quoted(&sink.schema_name));
+    // The query of a sink that has an obstacle may not bind.
+    let query = bind_text(binder, &text);
+    let picks_rows = query.as_ref().is_ok_and(picks_rows);
+    if let Some(obstacle) = obstacle(binder, sink, &job.graph, picks_rows) {
         let message = format!("VERIFY SINK is not supported for a sink that {obstacle}");
         return Err(Error::unsupported(message)
             .with_hint("Put its query into a materialized view, and create the sink from that."));
     }
-    let definition = quoted(&format!("{}{DEFINITION}", sink.name));
-    let text = format!("SELECT * FROM {}.{definition}", quoted(&sink.schema_name));
-    let verification =
-        SinkVerification { sink: sink.clone(), query: bind_text(binder, &text)?, repairs };
+    let verification = SinkVerification { sink: sink.clone(), query: query?, repairs };
     Ok(BoundStatement::Admin(AdminCommand::VerifySink(Box::new(verification))))
 }

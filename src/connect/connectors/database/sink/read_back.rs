@@ -70,11 +70,14 @@ fn mysql_conversion(row: &[Option<String>], is_mariadb: bool) -> Conversion {
     Conversion { convert, print, is_numbered: matches!(kind, "enum" | "set") }
 }
 
-/// `row` has the column's name and type, and whether a cast to that may cut a value. Equal numbers are one key, whatever their scale.
+/// `row` has the column's name and type, and whether a cast to that may cut a value. Equal numbers and intervals are one key, however they print.
 fn postgres_conversion(row: &[Option<String>], is_key: bool) -> Conversion {
     let name = field(row, 1);
-    let print =
-        if is_key && name == "numeric" { ["trim_scale(", ")::text"] } else { ["(", ")::text"] };
+    let print = match name {
+        "numeric" if is_key => ["trim_scale(", ")::text"],
+        "interval" if is_key => ["justify_interval(", ")::text"],
+        _ => ["(", ")::text"],
+    };
     let convert = match field(row, 2) {
         // This fails for a long value, as an assignment does.
         "t" => [
