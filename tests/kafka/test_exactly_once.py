@@ -81,11 +81,9 @@ def test_the_java_consumer_sees_each_result_once(tmp_path):
         end()
         assert (producer.flush(5 * TIMEOUT), failures) == (0, [])
     assert list(shares) == []
-    until(
-        lambda: texts(connection, "SELECT delivered, backlog FROM eddy_catalog.sinks"),
-        [(str(MESSAGES), "0")],
-        10 * TIMEOUT,
-    )
+    until(lambda: len(kafka.read_with_java(results)) >= MESSAGES, True, 10 * TIMEOUT)
+    backlog = "SELECT backlog FROM eddy_catalog.sinks"
+    until(lambda: texts(connection, backlog), [("0",)])
     found = collections.Counter(kafka.read_with_java(results))
     found.subtract(
         f'{{"id":{id},"region":{id % ACCOUNTS % 7}}}' for id in range(MESSAGES)
