@@ -16,6 +16,7 @@ import pytest
 from harness import free_port, until
 from harness.brokers import Nats
 from harness.certificates import Certificates
+from harness.guarantees import expect_guarantee
 
 pytestmark = pytest.mark.cluster_nightly
 
@@ -113,6 +114,29 @@ def test_a_purge_and_a_new_stream_are_recorded(server, nats):
         server.errors("t", "message"),
         lambda rows: len(rows) == 2 and "recreated" in rows[1][0],
     )
+
+
+def test_a_new_stream_without_the_last_read_message_is_recorded(server, nats):
+    publish(nats, 1)
+    server.run(table(nats, ", subject = 'events.a'"))
+    server.expect(IDS, [("1",)])
+    server.run("FLUSH")
+    server.kill()
+    nats.api("STREAM.DELETE.events")
+    nats.stream("events", max_msgs=2)
+    publish(nats, 2, 3, 4)
+    server.start()
+    server.expect(IDS, [("1 3 4",)])
+    server.expect(server.errors("t", "message"), lambda rows: "recreated" in str(rows))
+
+
+def test_a_sink_into_an_interest_stream_has_a_caveat(server, nats):
+    nats.stream("brief", retention="interest")
+    server.run(
+        "CREATE TABLE t (id INT) APPEND ONLY",
+        f"CREATE SINK s FROM t WITH ({nats.options()}, subject = 'brief.a') {JSON}",
+    )
+    expect_guarantee(server, "s", "exactly once", "has no consumer")
 
 
 @pytest.mark.full

@@ -103,7 +103,11 @@ pub(super) async fn inspect(sink: ConnectorSpec) -> Result<Vec<Caveat>> {
         true => Caveat::weakens(Delivery::AtLeastOnce, cause, remedy),
         false => Caveat::advice(cause, remedy),
     };
-    Ok([window].into_iter().chain(super::storage_caveat(&info)).collect())
+    let interest = (info["config"]["retention"] == "interest").then(|| {
+        let cause = format!("stream \"{stream}\" drops a message that has no consumer");
+        Caveat::advice(cause, "Create its consumers first, or give it limits retention.")
+    });
+    Ok([window].into_iter().chain(interest).chain(super::storage_caveat(&info)).collect())
 }
 
 pub(crate) struct NatsWriter {

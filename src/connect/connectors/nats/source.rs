@@ -449,8 +449,12 @@ impl NatsFeed {
         at: StreamPosition,
     ) -> Result<bool> {
         let [first, last] = bounds(info);
-        if last < at.sequence || at.time == 0 || at.sequence == 0 || first > at.sequence {
-            return Ok(last < at.sequence);
+        if last < at.sequence.max(at.scanned) || at.time == 0 {
+            return Ok(last < at.sequence.max(at.scanned));
+        }
+        if at.sequence == 0 || first > at.sequence {
+            // No message is left to compare. A mirror has its origin's sequences and times.
+            return Ok(info["config"]["mirror"].is_null() && nanos(&info["created"]) > at.time);
         }
         let found = client
             .api(
