@@ -92,7 +92,11 @@ def test_views_over_debezium_equal_postgresql(server, kafka):
     until(lambda: postgres.value(active), "2", 300)
     write()
     compare()
+    # Killed before it has stored a position, Debezium takes a new snapshot, without deletes.
+    start = postgres.value("SELECT pg_current_wal_lsn()")
     write()
+    stored = f"SELECT count(*) FROM pg_replication_slots WHERE confirmed_flush_lsn > '{start}'"
+    until(lambda: postgres.value(stored), "2")
     postgres.run(MIGRATION, "UPDATE film SET rating = 'X' WHERE film_id < 9")
     server.restart()
     write()

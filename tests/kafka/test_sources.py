@@ -74,7 +74,8 @@ def test_a_paused_view_does_not_join_a_reader_of_the_new_topic(server, kafka):
         table(kafka.options(topic)),
         table(kafka.options(topic)).replace("TABLE t", "TABLE other"),
     )
-    expect_ids(server, range(10))
+    for relation in ("t", "other"):
+        expect_ids(server, range(10), relation=relation)
     server.run("ALTER TABLE t PAUSE")
     kafka.delete(topic)
     produce(kafka, kafka.topic(name=topic), range(100, 110))
