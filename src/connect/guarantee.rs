@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 /// The time between checks of a peer that is in use. An idle one is not asked, so that a hosted
 /// service can suspend it.
-const INTERVAL: Duration = Duration::from_secs(60);
+pub(crate) const INTERVAL: Duration = Duration::from_secs(60);
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The pauses after a check has failed.
 const RETRIES: [Duration; 3] = [Duration::from_secs(1), Duration::from_secs(10), INTERVAL];
@@ -91,6 +91,11 @@ impl GuaranteeMonitor {
         (state.check, state.task, state.is_scheduled, state.started) = (None, None, false, None);
     }
 
+    /// Whether the connector's peer is checked.
+    pub(crate) fn is_armed(&self) -> bool {
+        self.0.lock().check.is_some()
+    }
+
     pub(crate) fn observe(&self, caveat: Caveat) {
         self.0.lock().observed = Some(caveat);
     }
@@ -144,7 +149,22 @@ async fn run_check(monitor: Weak<Mutex<MonitorState>>) -> Option<()> {
             monitor.upgrade()?.lock().result = Some(result);
             return Some(());
         }
+        monitor.upgrade()?.lock().note_failed_check();
         clock::sleep(pauses.next()?).await;
+    }
+}
+
+impl MonitorState {
+    /// The last result no longer vouches for the guarantee, but its caveats stay. The error is left
+    /// out, because it may hold a secret.
+    fn note_failed_check(&mut self) {
+        let failed = Caveat::unchecked(
+            "the last check of the other system has failed",
+            "See that the connector may read its settings.",
+        );
+        if let Some(result) = self.result.as_mut().filter(|of| !of.caveats.contains(&failed)) {
+            result.caveats.push(failed);
+        }
     }
 }
 
@@ -207,5 +227,11 @@ mod tests {
         assert_eq!(checks_after(3).await, 2);
         monitor.disarm();
         assert!(checks_after(3).await == 0 && monitor.result().is_some());
+        let failing: CheckFn =
+            Arc::new(|_| Box::pin(async { Err(eddyline_types::Error::unavailable("down")) }));
+        monitor.arm(Some(failing), true);
+        checks_after(1).await;
+        let caveats = monitor.result().unwrap().caveats;
+        assert!(matches!(&caveats[..], [only] if only.is_unchecked));
     }
 }

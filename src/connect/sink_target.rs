@@ -12,7 +12,7 @@ use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::plan::SinkMode;
 use eddyline_types::value_parse::parse_column;
 use eddyline_types::value_text::TextColumn;
-use eddyline_types::{Error, Result};
+use eddyline_types::{Error, ObjectId, Result};
 use std::sync::Arc;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 
@@ -20,7 +20,7 @@ use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 #[derive(Clone)]
 pub struct TargetParams {
     /// The sink.
-    pub relation: eddyline_types::ObjectId,
+    pub relation: ObjectId,
     pub spec: ConnectorSpec,
     pub access: AccessPolicy,
     /// The key columns.
@@ -109,8 +109,13 @@ pub trait TargetReader: Send {
         Ok(TargetEntry::texts_of_key(key))
     }
 
+    /// The other columns that the deletion of an entry needs, with their texts.
+    async fn deletion_texts(&mut self, _key: &[u8]) -> Result<Vec<(usize, Option<String>)>> {
+        Ok(Vec::new())
+    }
+
     /// Whether another sink of this connector writes into the target under another name.
-    async fn is_written_by(&mut self, _other: &ConnectorSpec) -> Result<bool> {
+    async fn is_written_by(&mut self, _sink: ObjectId, _other: &ConnectorSpec) -> Result<bool> {
         Ok(false)
     }
 
@@ -202,7 +207,18 @@ impl SinkTargetReader {
             });
         let Ok(columns) = columns.collect::<Result<Vec<_>>>() else { return Ok(None) };
         let row = self.rows_of_keys(&columns)?;
-        Ok((self.key_hashes(&row).await? == [key_hash(key)]).then_some(row))
+        if self.key_hashes(&row).await? != [key_hash(key)] {
+            return Ok(None);
+        }
+        let mut columns = row.columns().to_vec();
+        for (at, text) in self.reader.deletion_texts(key).await? {
+            let Ok(value) = parse_column(self.schema.field(at).data_type(), &[text.as_deref()])
+            else {
+                return Ok(None);
+            };
+            columns[at] = value;
+        }
+        self.conform(&columns).map(Some)
     }
 
     /// The key columns of a row as a JSON object.

@@ -274,6 +274,88 @@ def test_versions_of_another_writer_that_hide_ours_are_named(server, clickhouse,
     expect_guarantee(server, "s", "best effort", "another writer", is_weakened=True)
 
 
+UPSERTED = (
+    "version UInt64, is_deleted UInt8) ENGINE = ReplacingMergeTree(version, is_deleted)"
+)
+
+
+@pytest.mark.full
+def test_a_window_must_hold_the_partitions_of_an_insert(server, clickhouse, proxy):
+    small = APPENDED.replace("100", "10").replace("ORDER", "PARTITION BY id % 30 ORDER")
+    clickhouse.run(f"CREATE TABLE t (id Int32) {small}")
+    server.run("CREATE TABLE t (id INT) APPEND ONLY")
+    assert "more partitions" in server.notices(sink(proxy))
+    expect_guarantee(server, "s", "at least once", "partitions", is_weakened=True)
+    clickhouse.run(
+        "ALTER TABLE t MODIFY SETTING non_replicated_deduplication_window = 1000"
+    )
+    server.restart()
+    expect_guarantee(server, "s", "exactly once")
+    lost = lose_first_reply(proxy)
+    server.run("INSERT INTO t SELECT generate_series(1, 300)", "FLUSH")
+    server.expect("SELECT delivered, backlog FROM eddy_catalog.sinks", [("300", "0")])
+    assert (len(lost), clickhouse.rows("SELECT count() FROM t")) == (1, [(300,)])
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("is_upsert", [False, True])
+def test_a_table_that_create_would_refuse_stops_a_running_sink(
+    server, clickhouse, proxy, is_upsert
+):
+    columns = "t (id Int32, n Int32"
+    if is_upsert:
+        clickhouse.run(f"CREATE TABLE {columns}, {UPSERTED} ORDER BY id")
+        server.run("CREATE TABLE t (id INT PRIMARY KEY, n INT)")
+        server.run(sink(proxy, "primary_key = 'id'"))
+    else:
+        clickhouse.run(f"CREATE TABLE {columns}) {APPENDED}")
+        server.run("CREATE TABLE t (id INT, n INT) APPEND ONLY", sink(proxy))
+    server.run("INSERT INTO t VALUES (1, 1)")
+    server.expect("SELECT delivered, backlog FROM eddy_catalog.sinks", [("1", "0")])
+    clickhouse.run(
+        f"CREATE OR REPLACE TABLE {columns}, {UPSERTED} ORDER BY (n, id)"
+        if is_upsert
+        else "ALTER TABLE t MODIFY SETTING non_replicated_deduplication_window = 0"
+    )
+    server.run("INSERT INTO t VALUES (2, 2)")
+    cause = "ORDER BY" if is_upsert else "does not deduplicate"
+    server.expect(
+        "SELECT last_error FROM eddy_catalog.sinks", lambda rows: cause in str(rows)
+    )
+    assert clickhouse.rows("SELECT id FROM t WHERE id = 2") == []
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("engine", ["MergeTree", "ReplacingMergeTree"])
+def test_a_view_over_upserts_must_replace_rows(server, clickhouse, proxy, engine):
+    clickhouse.run(f"CREATE TABLE t (id Int32, {UPSERTED} ORDER BY id")
+    # The default database of chdb hides the UUID that names a view's own table.
+    clickhouse.run("CREATE DATABASE views ENGINE = Atomic")
+    clickhouse.run(
+        f"CREATE MATERIALIZED VIEW views.ids ENGINE = {engine} ORDER BY id AS SELECT id FROM default.t"
+    )
+    server.run("CREATE TABLE t (id INT PRIMARY KEY)")
+    notices = server.notices(sink(proxy, "primary_key = 'id'"))
+    clickhouse.run("DROP DATABASE views SYNC")
+    assert ('materialized view "ids"' in notices) == (engine == "MergeTree")
+
+
+@pytest.mark.full
+def test_a_repair_deletes_in_the_partition_of_the_row(server, clickhouse, proxy):
+    clickhouse.run(
+        f"""CREATE TABLE t (id Int32, region String, at DateTime, {UPSERTED} PARTITION BY region ORDER BY id
+            TTL at + INTERVAL 20 YEAR SETTINGS allow_experimental_replacing_merge_with_cleanup = 1"""
+    )
+    server.run(
+        "CREATE TABLE t (id INT PRIMARY KEY, region TEXT, at TIMESTAMPTZ)",
+        sink(proxy, "primary_key = 'id'"),
+    )
+    clickhouse.run("INSERT INTO t VALUES (9, 'north', now(), 0, 0)")
+    assert server.rows("VERIFY SINK s REPAIR") == [("extra", '{"id":9}')]
+    clickhouse.run("OPTIMIZE TABLE t FINAL CLEANUP")
+    assert clickhouse.rows("SELECT id FROM t FINAL") == []
+
+
 def test_a_timestamp_keeps_its_wall_time(server, clickhouse, proxy):
     clickhouse.run(f"CREATE TABLE t (at DateTime('America/New_York')) {APPENDED}")
     server.run("CREATE TABLE t (at TIMESTAMP) APPEND ONLY", sink(proxy))

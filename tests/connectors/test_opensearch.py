@@ -232,7 +232,8 @@ def test_a_pipeline_rejects_rows_and_a_deleted_index_gets_its_mapping(
     ("processor", "is_visible"),
     [
         ({"set": {"field": "_index", "value": "t-other"}}, True),
-        ({"script": {"source": "ctx._index = 't-other'"}}, False),
+        ({"script": {"source": "ctx._routing = ctx.id"}}, True),
+        ({"script": {"source": "ctx['_' + 'index'] = 't-other'"}}, False),
     ],
 )
 def test_a_pipeline_that_moves_documents_is_named(
@@ -244,6 +245,37 @@ def test_a_pipeline_that_moves_documents_is_named(
     assert ("best effort" in server.notices(sink(proxy))) == is_visible
     server.run("INSERT INTO t VALUES (1)")
     expect_guarantee(server, "s", "best effort", "ingest pipeline", is_weakened=True)
+
+
+def test_a_script_leaves_the_guarantee_unknown(server, search, proxy):
+    search.call(
+        "PUT",
+        "_ingest/pipeline/p",
+        processors=[{"script": {"source": "ctx.user_id = 1"}}],
+    )
+    search.call("PUT", "t", settings={"default_pipeline": "p"})
+    server.run("CREATE TABLE t (id INT PRIMARY KEY)", sink(proxy))
+    expect_guarantee(server, "s", None, "script")
+
+
+@pytest.mark.parametrize("is_upsert", [False, True])
+def test_the_indexes_of_a_column_are_checked(server, search, proxy, is_upsert):
+    routing = {"set": {"field": "_routing", "value": "{{id}}"}}
+    search.call("PUT", "_ingest/pipeline/p", processors=[routing])
+    search.call("PUT", "t-1", settings={"default_pipeline": "p"}, aliases={"t": {}})
+    create = sink(
+        proxy, "index_column = 'name'" + ", primary_key = 'id, name'" * is_upsert
+    )
+    server.run(
+        "CREATE TABLE t (id INT, name TEXT) APPEND ONLY",
+        create if is_upsert else create.replace("upsert", "append-only"),
+    )
+    expect_guarantee(server, "s", None, "index_column")
+    left = ("best effort", "pipeline") if is_upsert else ("at least once", "rollover")
+    for id in (1, 2):
+        server.run(f"INSERT INTO t VALUES ({id}, 't')")
+        expect_guarantee(server, "s", *left, is_weakened=True)
+        server.restart()
 
 
 def test_appends_to_a_data_stream_are_not_claimed_to_be_idempotent(

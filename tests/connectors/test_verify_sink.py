@@ -4,13 +4,16 @@ import contextlib
 import json
 import random
 import threading
+from decimal import Decimal
 
 import pyarrow
 import pytest
+from pyiceberg.exceptions import CommitFailedException, ValidationException
 
 from connectors import peers
 from connectors.pipelines import SinkPipeline, wait_until_complete
-from harness import connect, lake
+from harness import connect, lake, until
+from harness.lake_catalog import LakeCatalog
 
 pytestmark = pytest.mark.cluster_nightly
 
@@ -71,13 +74,18 @@ class RedisCluster(Redis):
 
 class Iceberg(peers.IcebergSink):
     def damage(self):
+        until(self.overwrite, True)
+
+    def overwrite(self):
+        """It fails if the sink commits meanwhile."""
         table = self.service.table()
-        table.overwrite(
-            pyarrow.Table.from_pylist(
-                [row(CHANGED), row(EXTRA)], table.schema().as_arrow()
-            ),
-            f"id IN ({CHANGED}, {MISSING})",
+        rows = pyarrow.Table.from_pylist(
+            [row(CHANGED), row(EXTRA)], table.schema().as_arrow()
         )
+        with contextlib.suppress(CommitFailedException, ValidationException):
+            table.overwrite(rows, f"id IN ({CHANGED}, {MISSING})")
+            return True
+        return False
 
 
 class OpenSearch(peers.OpenSearchSink):
@@ -320,7 +328,7 @@ def test_a_tombstone_in_another_partition_deletes_nothing(server, broker):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("kind", ["partition", "iceberg", "redis"])
+@pytest.mark.parametrize("kind", ["partition", "iceberg", "link", "redis"])
 def test_the_rows_of_a_sink_that_names_the_target_otherwise_are_kept(
     server, request, folder, kind
 ):
@@ -339,6 +347,8 @@ def test_the_rows_of_a_sink_that_names_the_target_otherwise_are_kept(
             lake.sink(primary_key="k", path=folder / "db/t"),
             lake.sink(primary_key="k", warehouse__path=folder, table__name="db.t"),
         ]
+    elif kind == "link":
+        targets = [lake.sink(primary_key="k", path=folder / of) for of in ("t", "t/.")]
     else:
         options = f"connector = 'redis', redis.url = '{request.getfixturevalue('redis').url}', primary_key = 'k'"
         targets = [
@@ -354,6 +364,41 @@ def test_the_rows_of_a_sink_that_names_the_target_otherwise_are_kept(
         lake.deliver(server)
     assert 'sink "other" may have' in server.notices("VERIFY SINK out REPAIR")
     assert [difference for difference, _ in verify(server)] == ["extra"]
+
+
+@pytest.mark.full
+def test_wider_iceberg_columns_hide_no_difference(server, folder):
+    catalog, wide = LakeCatalog(folder), pyarrow.decimal128(20, 6)
+    schema = pyarrow.schema([("id", wide, False), ("n", wide), ("r", "float64")])
+    catalog.client().create_namespace("db")
+    catalog.client().create_table("db.t", schema)
+    server.run(
+        "CREATE TABLE t (id NUMERIC(9, 2) PRIMARY KEY, n NUMERIC(9, 2), r REAL)",
+        "INSERT INTO t SELECT generate_series(1, 4), 1.5, 1",
+        f"CREATE SINK out FROM t {lake.sink(primary_key='id', **catalog.options('t'))}",
+    )
+    assert verify(server) == []
+    rows = [
+        ("1", "1.504", 1),
+        ("2", "1.5", 1 + 1e-9),
+        ("3.001", "1.5", 1),
+        ("4", "1.5", 1),
+    ]
+    rows = [{"id": Decimal(id), "n": Decimal(n), "r": r} for id, n, r in rows]
+    catalog.table("db.t").overwrite(pyarrow.Table.from_pylist(rows, schema))
+    found = [difference for difference, _ in verify(server)]
+    assert found == ["different", "different", "extra", "missing"]
+
+
+@pytest.mark.full
+def test_iceberg_rows_of_many_types_equal_themselves(server, folder):
+    server.run(
+        """CREATE TABLE t AS SELECT gen_random_uuid() k, now() at, '\\x00'::BYTEA b, 1.50 n, 'NaN'::FLOAT8 f, '{"a": 1}'::JSONB j,
+           ARRAY[1, NULL] l, ROW(1, now())::STRUCT<a INT, b TIMESTAMPTZ> s, MAP {'a': 1} m, INTERVAL '1 day' i, NULL::DATE d""",
+        f"CREATE SINK out FROM t {lake.sink(primary_key='k, at, b, n', path=folder / 't')}",
+    )
+    assert "compared 1 rows" in server.notices("VERIFY SINK out")
+    assert verify(server) == []
 
 
 def test_the_zone_of_a_sink_and_a_key_that_is_not_the_streams(server):

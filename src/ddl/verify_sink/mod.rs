@@ -228,7 +228,7 @@ impl Verifier<'_> {
                 || own.writes_documents() && spec.writes_documents()
                 || own.writes_table() && spec.writes_table();
             if eddyline_connect::shares_target(own, spec)
-                || is_alike && target.reader.is_written_by(spec).await?
+                || is_alike && target.reader.is_written_by(other.id, spec).await?
             {
                 return Ok(Some(other.name.clone()));
             }

@@ -106,6 +106,13 @@ fn mismatch(message: String) -> Error {
     Error::user(SqlState::DATATYPE_MISMATCH, message)
 }
 
+impl TableMetadata {
+    /// The last of the sinks with this prefix in their names that have committed to the table.
+    pub fn newest_sink(&self, prefix: &str) -> Option<&String> {
+        self.properties.keys().rfind(|name| name.starts_with(prefix) && !name.contains('.'))
+    }
+}
+
 impl TableDeclaration {
     fn fields(&self) -> Vec<NestedField> {
         self.columns
@@ -132,8 +139,7 @@ impl TableDeclaration {
 
     /// The same for the newest sink whose name has this prefix.
     pub fn bind_any(&mut self, table: &TableMetadata, prefix: &str) -> Result<()> {
-        let is_sink = |name: &&String| name.starts_with(prefix) && !name.contains('.');
-        table.properties.keys().rfind(is_sink).map_or(Ok(()), |sink| self.bind(table, sink))
+        table.newest_sink(prefix).map_or(Ok(()), |sink| self.bind(table, sink))
     }
 
     fn target<'a>(&self, table: &'a TableMetadata, name: &str) -> Option<&'a NestedField> {

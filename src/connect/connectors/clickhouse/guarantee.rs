@@ -1,15 +1,12 @@
 //! What in the database can undo a ClickHouse sink's guarantee.
 
-use super::table::{ClickHouseTable, missing_deduplication};
+use super::table::{ClickHouseTable, TableEngine, TableName, missing_deduplication};
 use super::types::{top_level, unquoted};
 use super::{ClickHouseClient, quoted};
 use crate::guarantee::PeerCheck;
 use eddyline_protocol::guarantee::{Caveat, Delivery};
 use eddyline_types::Result;
 use std::collections::BTreeSet;
-
-/// A database and a table.
-type TableName = [String; 2];
 
 /// The table after `CREATE MATERIALIZED VIEW name TO`.
 fn target_of(statement: &str) -> Option<TableName> {
@@ -22,18 +19,8 @@ fn target_of(statement: &str) -> Option<TableName> {
 }
 
 impl ClickHouseClient {
-    async fn describe_table<const COLUMNS: usize>(
-        &self,
-        columns: &str,
-        [database, name]: &TableName,
-    ) -> Result<Vec<[String; COLUMNS]>> {
-        let [database, name] = [database, name].map(|name| quoted(name, '\''));
-        let own = format!("FROM system.tables WHERE database = {database} AND name = {name}");
-        self.query(format!("SELECT {columns} {own}")).await
-    }
-
-    /// The table that a materialized view inserts into, with its engine and definition.
-    async fn view_target(&self, view: &TableName) -> Result<Option<(TableName, [String; 2])>> {
+    /// The table that a materialized view inserts into, with its engine.
+    async fn view_target(&self, view: &TableName) -> Result<Option<(TableName, TableEngine)>> {
         let Some([statement, uuid]) =
             self.describe_table("create_table_query, uuid", view).await?.pop()
         else {
@@ -43,23 +30,36 @@ impl ClickHouseClient {
         let names =
             target_of(&statement).into_iter().chain(inner.map(|name| [view[0].clone(), name]));
         for name in names {
-            if let Some(engine) = self.describe_table("engine, engine_full", &name).await?.pop() {
+            if let Some(engine) = self.engine_of(&name).await? {
                 return Ok(Some((name, engine)));
             }
         }
         Ok(None)
     }
 
+    /// The remedy if a repeated insert can add rows to a table.
+    async fn doubling_remedy(&self, engine: &TableEngine) -> Result<Option<String>> {
+        if engine.name == "Null" {
+            return Ok(None);
+        }
+        if !self.spec.is_upsert {
+            return missing_deduplication(self, engine, engine.blocks_per_insert(self).await?)
+                .await;
+        }
+        let remedy = "Give it the engine ReplacingMergeTree.";
+        Ok((!engine.name.ends_with("ReplacingMergeTree")).then(|| remedy.to_owned()))
+    }
+
     /// A repeated insert also passes through the table's materialized views, and theirs.
     async fn view_caveats(&self) -> Result<Vec<Caveat>> {
-        let mut open = vec![[self.spec.database.clone(), self.spec.table.clone()]];
+        let mut open = vec![self.own_table()];
         let (mut seen, mut caveats) = (BTreeSet::new(), Vec::new());
         while let Some(table) = open.pop() {
             let pairs = "arrayJoin(arrayZip(dependencies_database, dependencies_table))";
             for view in self.describe_table(&format!("({pairs} AS pair).1, pair.2"), &table).await?
             {
                 let name = &view[1];
-                let Some((target, [engine, definition])) = self.view_target(&view).await? else {
+                let Some((target, engine)) = self.view_target(&view).await? else {
                     let cause =
                         format!("the target of materialized view \"{name}\" cannot be checked");
                     caveats.push(Caveat::unchecked(
@@ -68,8 +68,7 @@ impl ClickHouseClient {
                     ));
                     continue;
                 };
-                let remedy = missing_deduplication(self, &engine, &definition).await?;
-                caveats.extend(remedy.filter(|_| engine != "Null").map(|remedy| {
+                caveats.extend(self.doubling_remedy(&engine).await?.map(|remedy| {
                     let cause = format!(
                         "a retry can double rows in the target of materialized view \"{name}\""
                     );
@@ -105,18 +104,23 @@ impl ClickHouseClient {
 
 pub(super) async fn inspect(peer: PeerCheck) -> Result<Vec<Caveat>> {
     let client = ClickHouseClient::new(&peer.spec)?;
-    if client.spec.progress_table.is_some() {
-        return client.view_caveats().await;
-    }
-    if !client.spec.is_upsert {
+    if !client.spec.is_upsert && client.spec.progress_table.is_none() {
         return Ok(Vec::new());
     }
     let table = ClickHouseTable::describe(&client, &peer.spec).await?;
-    let Some(column) = table.version_column() else {
-        let cause = "the table has no version column, so a delayed insert can replace a newer row";
-        return Ok(vec![Caveat::advice(cause, super::table::UPSERT_ENGINE)]);
+    let own = match table.version_column() {
+        _ if !client.spec.is_upsert => client.doubling_remedy(&table.engine).await?.map(|remedy| {
+            let cause = "an insert can have more partitions than the table's deduplication window \
+                         has blocks";
+            Caveat::weakens(Delivery::AtLeastOnce, cause, remedy)
+        }),
+        Some(column) => client.version_caveat(column, peer.max_version).await?,
+        None => Some(Caveat::advice(
+            "the table has no version column, so a delayed insert can replace a newer row",
+            super::table::UPSERT_ENGINE,
+        )),
     };
-    Ok(Vec::from_iter(client.version_caveat(column, peer.max_version).await?))
+    Ok(own.into_iter().chain(client.view_caveats().await?).collect())
 }
 
 #[cfg(test)]

@@ -236,9 +236,11 @@ pub(crate) async fn check_connection(sink: ConnectorSpec) -> Result<Vec<String>>
         }
     }
     let created = client.create_progress_table().await?;
-    warnings.extend(created.filter(|_| table.is_replicated).map(|progress| {
-        format!("table {progress} must be replicated too if the URL leads to several replicas")
-    }));
+    warnings.extend(created.filter(|_| table.engine.name.starts_with("Replicated")).map(
+        |progress| {
+            format!("table {progress} must be replicated too if the URL leads to several replicas")
+        },
+    ));
     Ok(warnings)
 }
 
@@ -313,6 +315,11 @@ impl SinkWriter for ClickHouseWriter {
     }
 
     async fn write(&mut self, changes: SinkChanges) -> Result<SinkWriteOutcome> {
+        // The server itself only notices other columns.
+        let engine = self.client.engine_of(&self.client.own_table()).await?;
+        if engine.as_ref() != Some(&self.table.engine) {
+            self.table = ClickHouseTable::describe(&self.client, &self.sink.spec).await?;
+        }
         let (body, rejected) = self.table.encode(&changes, &self.sink)?;
         if !rejected.is_empty() {
             return Ok(SinkWriteOutcome::rejecting(rejected));

@@ -37,14 +37,66 @@ pub(super) struct ClickHouseTable {
     /// table has changed.
     pub header: Vec<u8>,
     pub settings: Vec<(&'static str, &'static str)>,
-    pub is_replicated: bool,
+    pub engine: TableEngine,
+}
+
+/// What decides how a table replaces and deduplicates rows.
+#[derive(PartialEq, Eq)]
+pub(super) struct TableEngine {
+    pub name: String,
+    /// With its arguments, keys and settings.
+    definition: String,
+    sorting_key: String,
+    is_partitioned: bool,
+}
+
+/// A database and a table.
+pub(super) type TableName = [String; 2];
+
+impl ClickHouseClient {
+    pub(super) fn own_table(&self) -> TableName {
+        [self.spec.database.clone(), self.spec.table.clone()]
+    }
+
+    pub(super) async fn describe_table<const COLUMNS: usize>(
+        &self,
+        columns: &str,
+        [database, name]: &TableName,
+    ) -> Result<Vec<[String; COLUMNS]>> {
+        let [database, name] = [database, name].map(|name| quoted(name, '\''));
+        let own = format!("FROM system.tables WHERE database = {database} AND name = {name}");
+        self.query(format!("SELECT {columns} {own}")).await
+    }
+
+    pub(super) async fn engine_of(&self, table: &TableName) -> Result<Option<TableEngine>> {
+        let columns = "engine, engine_full, sorting_key, partition_key";
+        let found = self.describe_table(columns, table).await?.pop();
+        Ok(found.map(|[name, definition, sorting_key, partition_key]| TableEngine {
+            name,
+            definition,
+            sorting_key,
+            is_partitioned: !partition_key.is_empty(),
+        }))
+    }
+}
+
+impl TableEngine {
+    /// The most blocks of one insert: it has one for each partition.
+    pub async fn blocks_per_insert(&self, client: &ClickHouseClient) -> Result<u64> {
+        if !self.is_partitioned {
+            return Ok(1);
+        }
+        let query = "SELECT getSetting('max_partitions_per_insert_block')";
+        let limit = client.query(query.into()).await?.pop();
+        let limit = limit.and_then(|[limit]| limit.parse().ok()).filter(|limit| *limit > 0);
+        Ok(limit.unwrap_or(u64::MAX).min(client.spec.batching.rows as u64))
+    }
 }
 
 /// The version and deletion columns that the sink fills.
 fn engine_columns(
     client: &ClickHouseClient,
-    engine: &str,
-    definition: &str,
+    TableEngine { name: engine, definition, .. }: &TableEngine,
 ) -> Result<Vec<(String, ColumnContent)>> {
     if !client.spec.is_upsert {
         return Ok(Vec::from_iter(
@@ -57,7 +109,7 @@ fn engine_columns(
     }
     // A replicated table has its path and replica first.
     let given = definition
-        .strip_prefix(engine)
+        .strip_prefix(engine.as_str())
         .and_then(|rest| rest.strip_prefix('('))
         .map(arguments)
         .unwrap_or_default();
@@ -76,12 +128,12 @@ fn engine_columns(
     Ok(version.into_iter().chain([(deleted, ColumnContent::IsDeleted)]).collect())
 }
 
-/// The remedy if a table does not deduplicate. Without a window, the server accepts a deduplication
-/// token and ignores it.
+/// The remedy if a table does not remember so many blocks. Without a window, the server accepts a
+/// deduplication token and ignores it.
 pub(super) async fn missing_deduplication(
     client: &ClickHouseClient,
-    engine: &str,
-    definition: &str,
+    TableEngine { name: engine, definition, .. }: &TableEngine,
+    blocks: u64,
 ) -> Result<Option<String>> {
     let is_replicated = engine.starts_with("Replicated") || engine.starts_with("Shared");
     let setting = if is_replicated {
@@ -95,16 +147,15 @@ pub(super) async fn missing_deduplication(
     let own = definition
         .rsplit_once(&format!(" {setting} = "))
         .map(|(_, value)| value.trim_start_matches('\''));
-    if engine.ends_with("MergeTree")
-        && own
-            .or(default.first().map(|[value]| value.as_str()))
-            .is_some_and(|value| !value.starts_with('0'))
-    {
+    let window = own.or(default.first().map(|[value]| value.as_str()));
+    let window = window.and_then(|of| of.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok());
+    if engine.ends_with("MergeTree") && window >= Some(blocks) {
         return Ok(None);
     }
     Ok(Some(format!(
-        "Run ALTER TABLE ... MODIFY SETTING {setting} = 1000 on a MergeTree table, or set \
-         exactly_once = 'false'."
+        "Run ALTER TABLE ... MODIFY SETTING {setting} = {} on a MergeTree table, or set \
+         exactly_once = 'false'.",
+        blocks.max(1000)
     )))
 }
 
@@ -192,17 +243,13 @@ impl ClickHouseTable {
         let [database, table] =
             [&client.spec.database, &client.spec.table].map(|name| quoted(name, '\''));
         let name = client.qualified(&client.spec.table);
-        let found = client.query(format!(
-            "SELECT engine, engine_full, sorting_key FROM system.tables WHERE database = \
-             {database} AND name = {table}"
-        ));
         let missing = || {
             Error::user(
                 SqlState::UNDEFINED_TABLE,
                 format!("table {name} does not exist, or the user may not see it"),
             )
         };
-        let [engine, definition, sorting_key] = found.await?.pop().ok_or_else(missing)?;
+        let engine = client.engine_of(&client.own_table()).await?.ok_or_else(missing)?;
         let described = client
             .query(format!(
                 "SELECT name, type, default_kind, timezone() FROM system.columns WHERE database = {database} \
@@ -215,7 +262,7 @@ impl ClickHouseTable {
             .enumerate()
             .map(|(at, column)| (column.name.clone(), ColumnContent::Column(at)));
         let mut columns: Vec<FilledColumn> = Vec::new();
-        for (name, content) in own.chain(engine_columns(client, &engine, &definition)?) {
+        for (name, content) in own.chain(engine_columns(client, &engine)?) {
             let column = filled_column(&described, sink, &name, content)?;
             if columns.iter().any(|other| other.name == column.name) {
                 return Err(refused(format!("column \"{name}\" would be written twice"))
@@ -224,12 +271,13 @@ impl ClickHouseTable {
             columns.push(column);
         }
         if client.spec.is_upsert {
-            check_key(sink, &columns, &sorting_key)?;
+            check_key(sink, &columns, &engine.sorting_key)?;
         } else if client.spec.progress_table.is_some()
-            && let Some(remedy) = missing_deduplication(client, &engine, &definition).await?
+            && let Some(remedy) = missing_deduplication(client, &engine, 1).await?
         {
             let message = format!(
-                "the {engine} table does not deduplicate inserts, so a retry could double rows"
+                "the {} table does not deduplicate inserts, so a retry could double rows",
+                engine.name
             );
             return Err(Error::user(SqlState::NOT_IN_PREREQUISITE_STATE, message).with_hint(remedy));
         }
@@ -245,12 +293,7 @@ impl ClickHouseTable {
             .chain(columns.iter().map(|of| &of.type_name))
             .for_each(|text| put_string(text.as_bytes(), &mut header));
         let settings = insert_settings(client, &columns);
-        Ok(ClickHouseTable {
-            columns,
-            header,
-            settings,
-            is_replicated: engine.starts_with("Replicated"),
-        })
+        Ok(ClickHouseTable { columns, header, settings, engine })
     }
 
     fn column_with(&self, content: ColumnContent) -> Option<&str> {

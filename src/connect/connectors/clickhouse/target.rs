@@ -20,6 +20,8 @@ pub(super) struct ClickHouseTarget {
     params: TargetParams,
     client: ClickHouseClient,
     table: ClickHouseTable,
+    /// The columns outside the key that can decide a row's partition or expiry.
+    placing: Vec<usize>,
     response: Option<reqwest::Response>,
     /// The start of a line.
     rest: Vec<u8>,
@@ -37,7 +39,16 @@ impl ClickHouseTarget {
             return Err(keyless());
         }
         let table = ClickHouseTable::describe(&client, &params.spec).await?;
-        Ok(ClickHouseTarget { params, client, table, response: None, rest: Vec::new() })
+        let [database, name] = client.own_table().map(|name| quoted(&name, '\''));
+        let query = format!(
+            "SELECT name FROM system.columns WHERE database = {database} AND table = {name} AND NOT \
+             is_in_sorting_key AND (is_in_partition_key OR startsWith(type, 'Date'))"
+        );
+        let own = &table.columns[..params.spec.columns.len()];
+        let placing = client.query(query).await?.into_iter();
+        let placing =
+            placing.filter_map(|[name]| own.iter().position(|of| of.name == name)).collect();
+        Ok(ClickHouseTarget { params, client, table, placing, response: None, rest: Vec::new() })
     }
 
     fn compared(&self) -> Vec<usize> {
@@ -77,8 +88,27 @@ impl ClickHouseTarget {
         self.client.http.error(HttpFailure::from(error))
     }
 
-    /// An expression for a key column's value as PostgreSQL's text.
-    fn key_text(&self, at: usize) -> String {
+    /// A table function for the one row of an entry's key.
+    fn key_row(&self, key: &[u8]) -> String {
+        let columns = self.params.key.iter().map(|at| &self.table.columns[*at]);
+        let structure =
+            Vec::from_iter(columns.map(|of| format!("{} {}", quoted(&of.name, '`'), of.type_name)));
+        format!(
+            "format(RowBinary, {}, unhex('{}'))",
+            quoted(&structure.join(", "), '\''),
+            to_hex(key)
+        )
+    }
+
+    /// The values of a query's first row. `from` follows its select list.
+    async fn texts(&self, columns: &[usize], from: &str) -> Result<Option<KeyTexts>> {
+        let texts = Vec::from_iter(columns.iter().map(|at| self.text(*at))).join(", ");
+        let query = format!("SELECT toJSONString([{texts}]) FROM {from} LIMIT 1");
+        Ok(self.client.query(query).await?.pop().and_then(|[of]| serde_json::from_str(&of).ok()))
+    }
+
+    /// An expression for a column's value as PostgreSQL's text.
+    fn text(&self, at: usize) -> String {
         let FilledColumn { name, of, .. } = &self.table.columns[at];
         let (name, mut of) = (quoted(name, '`'), of);
         if let ClickHouseType::Nullable(inner) = of {
@@ -147,17 +177,23 @@ impl TargetReader for ClickHouseTarget {
     }
 
     async fn key_texts(&mut self, key: &[u8]) -> Result<Option<KeyTexts>> {
-        let columns = self.params.key.iter().map(|at| &self.table.columns[*at]);
-        let structure =
-            Vec::from_iter(columns.map(|of| format!("{} {}", quoted(&of.name, '`'), of.type_name)));
-        let texts = Vec::from_iter(self.params.key.iter().map(|at| self.key_text(*at))).join(", ");
-        let query = format!(
-            "SELECT toJSONString([{texts}]) FROM format(RowBinary, {}, unhex('{}'))",
-            quoted(&structure.join(", "), '\''),
-            to_hex(key)
+        Ok(self.texts(&self.params.key, &self.key_row(key)).await.unwrap_or_default())
+    }
+
+    /// A mark of deletion must be merged with its row, and must not expire before it.
+    async fn deletion_texts(&mut self, key: &[u8]) -> Result<Vec<(usize, Option<String>)>> {
+        if self.placing.is_empty() {
+            return Ok(Vec::new());
+        }
+        let names = self.params.key.iter().map(|at| quoted(&self.table.columns[*at].name, '`'));
+        let from = format!(
+            "{} FINAL WHERE ({}) IN (SELECT * FROM {})",
+            self.client.qualified(&self.client.spec.table),
+            Vec::from_iter(names).join(", "),
+            self.key_row(key)
         );
-        let found = self.client.query(query).await.unwrap_or_default().pop();
-        Ok(found.and_then(|[texts]| serde_json::from_str(&texts).ok()))
+        let texts = self.texts(&self.placing, &from).await?.unwrap_or_default();
+        Ok(self.placing.iter().copied().zip(texts).collect())
     }
 
     fn warnings(&self) -> Vec<String> {

@@ -1,15 +1,17 @@
 //! Reads the table of an Iceberg sink back.
 
-use super::query::converter;
-use crate::sink_target::{TargetEntry, TargetParams, TargetReader, keyless};
-use arrow::array::RecordBatch;
+use crate::sink_target::{TargetEntry, TargetParams, TargetReader, TargetValue, digest, keyless};
+use arrow::array::{ArrayRef, RecordBatch};
+use arrow::datatypes::DataType;
+use arrow::row::{RowConverter, SortField};
 use async_trait::async_trait;
 use eddyline_iceberg::{
     IcebergTable, NestedField, ScannedRows, TableDeclaration, TableScanner, TableSettings,
     stored_rows,
 };
+use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::plan::SinkMode;
-use eddyline_types::Result;
+use eddyline_types::{ObjectId, Result};
 use futures::TryStreamExt;
 use futures::stream::BoxStream;
 
@@ -20,8 +22,21 @@ pub(super) struct IcebergTarget {
     /// Loaded once the sink has committed its backlog, which may add columns.
     table: Option<(IcebergTable, Vec<NestedField>)>,
     scan: Option<BoxStream<'static, Result<ScannedRows>>>,
-    /// Rows of the table that the sink's columns cannot hold.
-    unreadable: usize,
+}
+
+/// The start of the names under which a sink keeps its progress in a table's properties.
+fn property_prefix(sink: ObjectId) -> String {
+    format!("eddyline-{sink}-")
+}
+
+/// Some lengths of fixed bytes stand for SQL types. Of those, Iceberg has only UUIDs.
+fn printable(column: &ArrayRef) -> Result<ArrayRef> {
+    match column.data_type() {
+        DataType::FixedSizeBinary(bytes) if *bytes != 16 => {
+            Ok(arrow::compute::cast(column, &DataType::Binary)?)
+        }
+        _ => Ok(column.clone()),
+    }
 }
 
 impl IcebergTarget {
@@ -33,25 +48,28 @@ impl IcebergTarget {
         if params.mode != SinkMode::Upserts {
             return Err(keyless());
         }
-        Ok(IcebergTarget { params, settings, declared, table: None, scan: None, unreadable: 0 })
+        Ok(IcebergTarget { params, settings, declared, table: None, scan: None })
     }
 
     async fn load(&mut self) -> Result<&(IcebergTable, Vec<NestedField>)> {
         let table = IcebergTable::open(self.settings.clone(), None).await?;
-        self.declared.bind_any(&table.metadata, &format!("eddyline-{}-", self.params.relation))?;
+        self.declared.bind_any(&table.metadata, &property_prefix(self.params.relation))?;
         let fields = self.declared.targets(&table.metadata)?;
         Ok(self.table.insert((table, fields)))
     }
 
-    /// The entry of each row in the table's types.
-    fn entries(&self, stored: &RecordBatch) -> Result<Vec<Option<TargetEntry>>> {
-        let mut columns = self.params.spec.columns.clone();
-        columns.iter_mut().for_each(|column| (column.nullable, column.required) = (true, false));
-        let (rows, rejected) = converter(columns)(stored)?;
-        let mut entries = TargetEntry::of_rows(&rows, &self.params.key)?.into_iter();
-        let mut rejected = rejected.iter().map(|(row, _)| *row).peekable();
-        let entry = |row| if rejected.next_if_eq(&row).is_some() { None } else { entries.next() };
-        Ok((0..stored.num_rows()).map(entry).collect())
+    /// The entry of each row. The table's types may be wider than the sink's, so they are kept.
+    fn entries(&self, stored: &RecordBatch) -> Result<Vec<TargetEntry>> {
+        let keys = self.params.key.iter();
+        let keys = keys.map(|at| Ok((at.to_string(), printable(stored.column(*at))?, true)));
+        let keys = RecordBatch::try_from_iter_with_nullable(keys.collect::<Result<Vec<_>>>()?)?;
+        let mut entries = TargetEntry::of_rows(&keys, &Vec::from_iter(0..keys.num_columns()))?;
+        let fields = stored.columns().iter().map(|of| SortField::new(of.data_type().clone()));
+        let rows = RowConverter::new(fields.collect())?.convert_columns(stored.columns())?;
+        for (entry, row) in entries.iter_mut().zip(&rows) {
+            entry.value = TargetValue::Row(digest([Some(row.data())]));
+        }
+        Ok(entries)
     }
 
     fn expected_rows(
@@ -61,7 +79,7 @@ impl IcebergTarget {
     ) -> Result<Vec<Option<TargetEntry>>> {
         let count = rows.num_rows();
         match stored_rows(rows, fields, &self.params.key) {
-            Ok(stored) => self.entries(&stored),
+            Ok(stored) => Ok(self.entries(&stored)?.into_iter().map(Some).collect()),
             Err(_) if count <= 1 => Ok(vec![None; count]),
             Err(_) => {
                 let mut entries = self.expected_rows(&rows.slice(0, count / 2), fields)?;
@@ -94,18 +112,10 @@ impl TargetReader for IcebergTarget {
                 self.scan.insert(scanner.read(selections, false))
             }
         };
-        let Some(scanned) = scan.try_next().await? else { return Ok(None) };
-        let entries = Vec::from_iter(self.entries(&scanned.rows)?.into_iter().flatten());
-        self.unreadable += scanned.rows.num_rows() - entries.len();
-        Ok(Some(entries))
+        scan.try_next().await?.map(|scanned| self.entries(&scanned.rows)).transpose()
     }
 
-    fn warnings(&self) -> Vec<String> {
-        Vec::from_iter((self.unreadable > 0).then(|| {
-            format!(
-                "{} rows of the table were left out: the sink's columns cannot hold them",
-                self.unreadable
-            )
-        }))
+    async fn is_written_by(&mut self, sink: ObjectId, _: &ConnectorSpec) -> Result<bool> {
+        Ok(self.load().await?.0.metadata.newest_sink(&property_prefix(sink)).is_some())
     }
 }

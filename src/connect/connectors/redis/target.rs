@@ -160,7 +160,11 @@ impl TargetReader for RedisTarget {
     }
 
     /// Any text can follow the start of a template.
-    async fn is_written_by(&mut self, other: &ConnectorSpec) -> Result<bool> {
+    async fn is_written_by(
+        &mut self,
+        _: eddyline_types::ObjectId,
+        other: &ConnectorSpec,
+    ) -> Result<bool> {
         let [own, other] = [&self.params.spec, other].map(|spec| {
             let Some(template) = spec.encode_options.get("key_format") else { return "{" };
             template.split(['{', '\\']).next().unwrap_or_default()

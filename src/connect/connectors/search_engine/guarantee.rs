@@ -1,7 +1,8 @@
 //! What in the cluster can undo a search sink's guarantee: rollovers and ingest pipelines.
 
-use super::SearchClient;
-use crate::guarantee::PeerCheck;
+use super::{SearchClient, SearchWriter};
+use crate::guarantee::{INTERVAL, PeerCheck};
+use eddyline_env::clock;
 use eddyline_protocol::ConnectorSpec;
 use eddyline_protocol::guarantee::{Caveat, Delivery};
 use eddyline_types::Result;
@@ -26,21 +27,43 @@ pub(super) fn moved_documents(by: impl std::fmt::Display) -> Caveat {
     Caveat::weakens(Delivery::BestEffort, cause, PIPELINE_REMEDY)
 }
 
-/// Whether a pipeline's definition sets an address. Adds the pipelines that it calls. What a script
-/// does shows only in the replies to writes.
-fn moves_documents(definition: &Value, called: &mut Vec<String>) -> bool {
+/// What a pipeline does to the addresses of documents, from the best to the worst.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum AddressEffect {
+    None,
+    /// It has a script. A new index or ID then shows in the replies to writes, but no routing.
+    Unknown,
+    Moves,
+}
+
+/// A script that names an address is taken to set it.
+fn script_effect(settings: &Value) -> AddressEffect {
+    let text = settings.to_string().replace("\\n", " ");
+    let mut words = text.split(|c: char| c != '_' && !c.is_alphanumeric());
+    match words.any(|word| ADDRESS_FIELDS.contains(&word)) {
+        true => AddressEffect::Moves,
+        false => AddressEffect::Unknown,
+    }
+}
+
+/// Adds the pipelines that a definition calls.
+fn address_effect(definition: &Value, called: &mut Vec<String>) -> AddressEffect {
     let lists = ["processors", "on_failure"].map(|name| definition[name].as_array());
     let processors = lists.into_iter().flatten().flatten().filter_map(Value::as_object).flatten();
-    let mut moves = false;
+    let mut worst = AddressEffect::None;
     for (kind, settings) in processors {
         let writes = |member: &str| ADDRESS_FIELDS.iter().any(|field| settings[member] == *field);
         called.extend(settings["name"].as_str().filter(|_| kind == "pipeline").map(str::to_owned));
-        moves |= matches!(kind.as_str(), "reroute" | "date_index_name")
-            || writes("target_field")
-            || settings["target_field"].is_null() && writes("field")
-            || moves_documents(settings, called);
+        let own = match kind.as_str() {
+            "script" => script_effect(settings),
+            "reroute" | "date_index_name" => AddressEffect::Moves,
+            _ if writes("target_field") => AddressEffect::Moves,
+            _ if settings["target_field"].is_null() && writes("field") => AddressEffect::Moves,
+            _ => AddressEffect::None,
+        };
+        worst = worst.max(own).max(address_effect(settings, called));
     }
-    moves
+    worst
 }
 
 impl SearchClient {
@@ -58,6 +81,7 @@ impl SearchClient {
         let names = ["default_pipeline", "final_pipeline"].map(|name| settings[name].as_str());
         let names = names.into_iter().flatten().filter(|name| *name != "_none");
         let (mut open, mut seen) = (Vec::from_iter(names.map(str::to_owned)), BTreeSet::new());
+        let mut unknown = None;
         while let Some(name) = open.pop() {
             if !seen.insert(name.clone()) {
                 continue;
@@ -66,17 +90,55 @@ impl SearchClient {
                 let cause = format!("ingest pipeline \"{name}\" cannot be read");
                 return Ok(Some(Caveat::unchecked(cause, "Allow the user to read pipelines.")));
             };
-            if moves_documents(&found[&name], &mut open) {
-                return Ok(Some(moved_documents(format_args!("ingest pipeline \"{name}\""))));
+            match address_effect(&found[&name], &mut open) {
+                AddressEffect::Moves => {
+                    return Ok(Some(moved_documents(format_args!("ingest pipeline \"{name}\""))));
+                }
+                AddressEffect::Unknown => unknown = Some(name),
+                AddressEffect::None => {}
             }
         }
-        Ok(None)
+        Ok(unknown.map(|name| {
+            let cause = format!("the script of ingest pipeline \"{name}\" cannot be checked");
+            Caveat::unchecked(cause, "See that it changes no document's index, ID or routing.")
+        }))
+    }
+}
+
+impl SearchWriter {
+    /// With `index_column`, only the writer knows the indexes.
+    pub(super) async fn inspect_written(&mut self, indexes: &BTreeSet<String>) -> Result<()> {
+        if self.client.spec.index.is_some() || !self.sink.guarantee.is_armed() {
+            return Ok(());
+        }
+        self.inspected.retain(|_, at| at.elapsed() < INTERVAL);
+        for index in indexes {
+            if self.inspected.contains_key(index) {
+                continue;
+            }
+            let caveats = index_caveats(&self.client, &self.sink.spec, index).await?;
+            let weakening = caveats.into_iter().find(|caveat| caveat.remains.is_some());
+            weakening.into_iter().for_each(|caveat| self.sink.guarantee.observe(caveat));
+            self.inspected.insert(index.clone(), clock::now());
+        }
+        Ok(())
     }
 }
 
 pub(super) async fn inspect(peer: PeerCheck) -> Result<Vec<Caveat>> {
     let client = SearchClient::new(&peer.spec)?;
-    let Some(index) = &client.spec.index else { return Ok(Vec::new()) };
+    let Some(index) = &client.spec.index else {
+        let cause = "with index_column, an index is checked only while it is written";
+        return Ok(vec![Caveat::unchecked(cause, "Set option \"index\".")]);
+    };
+    index_caveats(&client, &peer.spec, index).await
+}
+
+async fn index_caveats(
+    client: &SearchClient,
+    sink: &ConnectorSpec,
+    index: &str,
+) -> Result<Vec<Caveat>> {
     let found = client.read(&[index, "_settings"]).await?.unwrap_or_default();
     let Some((written, described)) = found.as_object().and_then(|all| all.iter().next_back())
     else {
@@ -89,8 +151,7 @@ pub(super) async fn inspect(peer: PeerCheck) -> Result<Vec<Caveat>> {
         caveats.extend(client.pipeline_caveat(settings).await?);
     }
     // An upsert sink stops when an alias gets a second index.
-    if written != index && !client.spec.is_upsert && delivery(&peer.spec).0 == Delivery::Idempotent
-    {
+    if written != index && !client.spec.is_upsert && delivery(sink).0 == Delivery::Idempotent {
         caveats.push(Caveat::weakens(
             Delivery::AtLeastOnce,
             format!("\"{index}\" is a data stream or an alias, where a retry after a rollover doubles rows"),

@@ -286,6 +286,8 @@ pub(crate) struct SearchWriter {
     sent_end: i64,
     /// By index, with the time at which it was read.
     mappings: BTreeMap<String, (IndexMapping, clock::Instant)>,
+    /// When the indexes of an `index_column` were checked.
+    inspected: BTreeMap<String, clock::Instant>,
 }
 
 impl SearchWriter {
@@ -295,6 +297,7 @@ impl SearchWriter {
             sent_end: sink.log_end,
             sink,
             mappings: BTreeMap::new(),
+            inspected: BTreeMap::new(),
         })
     }
 
@@ -393,12 +396,14 @@ impl SinkWriter for SearchWriter {
         self.mappings.retain(|_, (_, read_at)| {
             self.client.spec.index.is_none() && read_at.elapsed() < MAPPING_LIFETIME
         });
-        for index in self.indexes(&changes) {
-            if !self.mappings.contains_key(&index) {
-                let mapping = self.client.prepare(&index).await?;
-                self.mappings.insert(index, (mapping, clock::now()));
+        let indexes = self.indexes(&changes);
+        for index in &indexes {
+            if !self.mappings.contains_key(index) {
+                let mapping = self.client.prepare(index).await?;
+                self.mappings.insert(index.clone(), (mapping, clock::now()));
             }
         }
+        self.inspect_written(&indexes).await?;
         let (actions, rejected) = self.actions(&changes)?;
         let mut rest = if rejected.is_empty() { actions.as_slice() } else { &[] };
         let mut limit = self.client.spec.request_bytes;

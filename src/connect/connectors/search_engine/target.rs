@@ -211,7 +211,11 @@ impl TargetReader for SearchTarget {
     }
 
     /// Either name may be an alias.
-    async fn is_written_by(&mut self, other: &ConnectorSpec) -> Result<bool> {
+    async fn is_written_by(
+        &mut self,
+        _: eddyline_types::ObjectId,
+        other: &ConnectorSpec,
+    ) -> Result<bool> {
         let (Some(own), Some(other)) = (&self.client.spec.index, other.options.get("index")) else {
             return Ok(true);
         };

@@ -308,7 +308,11 @@ impl TargetReader for DatabaseTarget {
     }
 
     /// The other sink may write into a partition of the table, or into its parent.
-    async fn is_written_by(&mut self, other: &ConnectorSpec) -> Result<bool> {
+    async fn is_written_by(
+        &mut self,
+        _: eddyline_types::ObjectId,
+        other: &ConnectorSpec,
+    ) -> Result<bool> {
         let other = TargetOptions::parse(other).ok().filter(|_| self.sql.is_postgres());
         let Some(other) = other else { return Ok(false) };
         let dialect = self.sql.options.dialect;
