@@ -1,6 +1,6 @@
 //! What in the database can undo a ClickHouse sink's guarantee.
 
-use super::table::{ClickHouseTable, TableEngine, TableName, missing_deduplication};
+use super::table::{ClickHouseTable, ClickHouseTableName, TableEngine, missing_deduplication};
 use super::types::{top_level, unquoted};
 use super::{ClickHouseClient, quoted};
 use crate::guarantee::PeerCheck;
@@ -9,7 +9,7 @@ use eddyline_types::Result;
 use std::collections::BTreeSet;
 
 /// The table after `CREATE MATERIALIZED VIEW name TO`.
-fn target_of(statement: &str) -> Option<TableName> {
+fn target_of(statement: &str) -> Option<ClickHouseTableName> {
     let mut start = 0;
     let ends = top_level(statement).filter(|(_, c)| *c == ' ').map(|(at, _)| at);
     let mut words = ends.map(|end| &statement[std::mem::replace(&mut start, end + 1)..end]);
@@ -20,7 +20,10 @@ fn target_of(statement: &str) -> Option<TableName> {
 
 impl ClickHouseClient {
     /// The table that a materialized view inserts into, with its engine.
-    async fn view_target(&self, view: &TableName) -> Result<Option<(TableName, TableEngine)>> {
+    async fn view_target(
+        &self,
+        view: &ClickHouseTableName,
+    ) -> Result<Option<(ClickHouseTableName, TableEngine)>> {
         let Some([statement, uuid]) =
             self.describe_table("create_table_query, uuid", view).await?.pop()
         else {

@@ -51,24 +51,27 @@ pub(super) struct TableEngine {
 }
 
 /// A database and a table.
-pub(super) type TableName = [String; 2];
+pub(super) type ClickHouseTableName = [String; 2];
 
 impl ClickHouseClient {
-    pub(super) fn own_table(&self) -> TableName {
+    pub(super) fn own_table(&self) -> ClickHouseTableName {
         [self.spec.database.clone(), self.spec.table.clone()]
     }
 
     pub(super) async fn describe_table<const COLUMNS: usize>(
         &self,
         columns: &str,
-        [database, name]: &TableName,
+        [database, name]: &ClickHouseTableName,
     ) -> Result<Vec<[String; COLUMNS]>> {
         let [database, name] = [database, name].map(|name| quoted(name, '\''));
         let own = format!("FROM system.tables WHERE database = {database} AND name = {name}");
         self.query(format!("SELECT {columns} {own}")).await
     }
 
-    pub(super) async fn engine_of(&self, table: &TableName) -> Result<Option<TableEngine>> {
+    pub(super) async fn engine_of(
+        &self,
+        table: &ClickHouseTableName,
+    ) -> Result<Option<TableEngine>> {
         let columns = "engine, engine_full, sorting_key, partition_key";
         let found = self.describe_table(columns, table).await?.pop();
         Ok(found.map(|[name, definition, sorting_key, partition_key]| TableEngine {
