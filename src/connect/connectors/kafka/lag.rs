@@ -63,8 +63,8 @@ impl KafkaReader {
         self.was_caught_up || self.has_discovered && self.first_ends.iter().all(has_reached)
     }
 
-    /// See [`SourceBatch::unread_since_ms`]. The last message read from a partition stands for the
-    /// next one.
+    /// See [`crate::SourceBatch::unread_since_ms`]. The last message read from a partition stands
+    /// for the next one.
     pub(super) fn unread_since(&mut self) -> Option<u64> {
         const MAX_CLOCK_SKEW_MS: u64 = 1000;
         let now = clock::unix_millis();
