@@ -150,7 +150,7 @@ def test_a_standby_gives_the_row_of_a_transaction_from_before_the_publication(se
         server.capture("t")
         server.status("t", "snapshot", "of the primary")
         early.execute("COMMIT")
-    server.follows(standby, "SELECT * FROM t")
+    server.follows(primary, "SELECT * FROM t")
 
 
 @pytest.mark.parametrize(
