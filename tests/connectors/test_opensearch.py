@@ -232,7 +232,7 @@ def test_a_pipeline_rejects_rows_and_a_deleted_index_gets_its_mapping(
     ("processor", "is_visible"),
     [
         ({"set": {"field": "_index", "value": "t-other"}}, True),
-        ({"script": {"source": "ctx._routing = ctx.id"}}, True),
+        ({"script": {"source": "ctx._routing = 'r'"}}, True),
         ({"script": {"source": "ctx['_' + 'index'] = 't-other'"}}, False),
     ],
 )

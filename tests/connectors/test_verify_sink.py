@@ -144,7 +144,9 @@ def writing(server):
 def check(server, damage, runs):
     with writing(server):
         assert [verify(server) for _ in range(runs // 2)] == [[]] * (runs // 2)
-        damage()
+    # Another writer of an Iceberg table never wins against a busy sink.
+    damage()
+    with writing(server):
         assert [verify(server) for _ in range(runs // 2)] == [DAMAGE] * (runs // 2)
         assert verify(server, "REPAIR") == DAMAGE
         assert verify(server) == []

@@ -11,7 +11,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from harness import until
+from harness import IS_CLUSTER, until
 from harness.lake import (
     assert_readers_agree,
     deliver,
@@ -375,6 +375,7 @@ def test_refusals(server, folder, options, message):
     assert not list(folder.iterdir())
 
 
+@pytest.mark.skipif(IS_CLUSTER, reason="a cluster refuses an old copy of its nodes")
 def test_a_table_that_is_ahead_of_a_restored_server(server, folder, tmp_path):
     server.run(
         "CREATE TABLE t (id int) APPEND ONLY",
