@@ -561,3 +561,16 @@ def test_definitions(server, tmp_path):
             f"{head} LANGUAGE javascript AS 'return [typeof fetch, typeof std, typeof os].filter(t => t == `undefined`).length'"
         )
         assert analyst.execute("SELECT f(g(1))").fetchall() == [(4,)]
+
+
+def test_python_returns_exact_decimals_in_json_and_named_tuples_by_name(server):
+    server.run(
+        """CREATE FUNCTION document() RETURNS jsonb LANGUAGE python AS $$
+def document(): return {"n": [Decimal("0.1234567890123456789012"), "1"]}$$""",
+        """CREATE FUNCTION pair(fields text) RETURNS STRUCT<a int, b int> LANGUAGE python AS $$
+import collections
+def pair(fields): return collections.namedtuple("Pair", fields)(1, 2)$$""",
+    )
+    assert server.rows("SELECT document(), pair('b a'), pair('x y')") == [
+        ('{"n": [0.1234567890123456789012, "1"]}', "(2,1)", "(1,2)")
+    ]

@@ -22,6 +22,7 @@ import numbers
 import operator
 import os
 import pickle
+import re
 import resource
 import signal
 import struct
@@ -41,6 +42,7 @@ MODULE = "eddyline_function"
 SEPARATOR = "\x1f"
 WATCH_SECONDS = 0.1
 GROUP_PART_ROWS = 4096
+DECIMAL_MARK = f"{uuid.uuid4()}:"
 
 # What a function prints goes to the server's log.
 requests, responses = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(1), "wb")
@@ -206,11 +208,21 @@ def plain(value: Any) -> Any:
 def json_default(value: Any) -> Any:
     if isinstance(value, (datetime.date, datetime.time)):
         return value.isoformat()
+    if isinstance(value, decimal.Decimal) and value.is_finite():
+        return f"{DECIMAL_MARK}{value}"
     if isinstance(value, decimal.Decimal):
         return float(value)
     if plain(value) is value:
         raise TypeError(f"{type(value).__name__} is not JSON")
     return plain(value)
+
+
+def to_json(value: Any) -> str:
+    """The module `json` has no exact numbers, so a Decimal passes it as a marked string."""
+    text = json.dumps(value, allow_nan=False, default=json_default)
+    if DECIMAL_MARK not in text:
+        return text
+    return re.sub(f'"{DECIMAL_MARK}([^"]*)"', r"\1", text)
 
 
 def encoder(field: pa.Field) -> Converter:
@@ -231,9 +243,7 @@ def encoder(field: pa.Field) -> Converter:
         return checked
 
     if extension(field) == b"arrowudf.json":
-        return nullable(
-            lambda value: json.dumps(value, allow_nan=False, default=json_default)
-        )
+        return nullable(to_json)
     if extension(field):
         return only((decimal.Decimal, int, float), "a number", str)
     if pa.types.is_list(of):
@@ -243,6 +253,9 @@ def encoder(field: pa.Field) -> Converter:
         fields = {one.name: encoder(one) for one in of}
 
         def row(values: Any) -> dict[str, Any]:
+            # A named tuple with other names, such as a database's row, goes by position.
+            if fields.keys() == set(getattr(values, "_fields", ())):
+                values = values._asdict()
             if isinstance(values, Mapping):
                 if unknown := [name for name in values if name not in fields]:
                     raise WrongResult(f"returned the unknown field {unknown[0]!r}")
@@ -609,6 +622,9 @@ def main() -> None:
     signal.alarm(int(definition["timeout"]) + 60)
     try:
         worker = Worker(definition, result)
+        if definition["kind"] == "fold":
+            # The first conversion imports pandas, which must not count as part of a call.
+            pa.array([0])
     except BaseException as error:
         send(b"X", describe(error).encode())
         os._exit(1)
