@@ -50,6 +50,7 @@ NIGHTLY_SIZES = {
         "HISTORY_SECONDS": "60",
         "LABELS": "1000000",
         "NUMERIC_EXPRESSIONS": "10000",
+        "PARAMETER_STATEMENTS": "20000",
         "READ_ROUNDS": "200",
         "SEARCH_TEXTS": "30000",
         "SINK_OUTAGE_SECONDS": "60",

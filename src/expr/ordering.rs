@@ -27,6 +27,9 @@ pub fn needs_key(data_type: &DataType) -> bool {
 
 /// The function of [`canonical`].
 pub const CANONICAL: &str = "eddy_canonical";
+/// A parameter rounded to the decimal type of a key, or NULL if it is too large. Only the binder's
+/// own condition `key op bound OR bound IS NULL` has it.
+pub const KEY_BOUND: &str = "eddy_key_bound";
 
 /// The representative of all values that equal one. Numbers are compared in this form.
 pub fn canonical(value: Expr) -> Expr {

@@ -102,7 +102,7 @@ impl<C: WireSession> WireConnection<'_, C> {
     async fn prepare_text(
         &mut self,
         sql: &str,
-        hints: &[Option<arrow::datatypes::DataType>],
+        hints: &[Option<sql_types::UnmodifiedType>],
     ) -> Result<Result<Option<Arc<C::Prepared>>>, Disconnect> {
         let parsed = match self.client.parse(sql).map(|mut all| (all.pop(), all.is_empty())) {
             Err(e) => return Ok(Err(e)),
@@ -140,7 +140,8 @@ impl<C: WireSession> WireConnection<'_, C> {
             )
             .with_hint("Use DEALLOCATE to release unused statements.")));
         }
-        let hints: Vec<_> = types.iter().map(|oid| sql_types::parameter_type(*oid)).collect();
+        let hints: Vec<_> =
+            types.iter().map(|oid| sql_types::UnmodifiedType::of_oid(*oid)).collect();
         let cached = if name.is_empty() {
             self.client.cached_statement(sql, &hints)
         } else {

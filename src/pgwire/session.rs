@@ -12,6 +12,7 @@ use eddyline_session::{
     Frontend, RowStream, Session, SessionInbox, SessionOptions, SessionStatement, StatementOutcome,
     SuspendedStatement, TimeLimit, TransactionStatus,
 };
+use eddyline_types::sql_types::UnmodifiedType;
 use eddyline_types::{Error, Result, SqlState};
 use std::future::Future;
 use std::net::IpAddr;
@@ -92,7 +93,7 @@ pub trait WireSession: Send + 'static {
     fn prepare(
         &mut self,
         statement: &Self::Statement,
-        hints: &[Option<DataType>],
+        hints: &[Option<UnmodifiedType>],
     ) -> impl Future<Output = Result<Arc<Self::Prepared>>> + Send;
     fn execute(
         &mut self,
@@ -117,7 +118,7 @@ pub trait WireSession: Send + 'static {
     fn cached_statement(
         &mut self,
         _sql: &str,
-        _hints: &[Option<DataType>],
+        _hints: &[Option<UnmodifiedType>],
     ) -> Option<Arc<Self::Prepared>> {
         None
     }
@@ -125,7 +126,7 @@ pub trait WireSession: Send + 'static {
     fn shared_named_statement(
         &self,
         _sql: &str,
-        _hints: &[Option<DataType>],
+        _hints: &[Option<UnmodifiedType>],
     ) -> Option<Arc<Self::Prepared>> {
         None
     }
@@ -274,7 +275,7 @@ impl WireSession for Session {
     async fn prepare(
         &mut self,
         statement: &SessionStatement,
-        hints: &[Option<DataType>],
+        hints: &[Option<UnmodifiedType>],
     ) -> Result<Arc<ClientStatement>> {
         Ok(Arc::new(ClientStatement::Unnamed(Session::prepare(self, statement, hints).await?)))
     }
@@ -304,7 +305,7 @@ impl WireSession for Session {
     fn cached_statement(
         &mut self,
         sql: &str,
-        hints: &[Option<DataType>],
+        hints: &[Option<UnmodifiedType>],
     ) -> Option<Arc<ClientStatement>> {
         Session::cached_statement(self, sql, hints).map(ClientStatement::Unnamed).map(Arc::new)
     }
@@ -312,7 +313,7 @@ impl WireSession for Session {
     fn shared_named_statement(
         &self,
         sql: &str,
-        hints: &[Option<DataType>],
+        hints: &[Option<UnmodifiedType>],
     ) -> Option<Arc<ClientStatement>> {
         Session::shared_named_statement(self, sql, hints).map(Arc::new)
     }

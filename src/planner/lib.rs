@@ -18,6 +18,7 @@ pub use ddl::current_names::with_current_names;
 pub use ddl::deploy;
 pub use ddl::index::plan_index;
 pub use ddl::replace::catalog_without;
+pub use ddl::signatures::check_overload;
 pub use statements::{bind, rebind};
 pub use stream::table::replan_table;
 pub use stream::{rewire, widening};

@@ -5,22 +5,21 @@ use crate::ddl::{
     user_types,
 };
 use crate::{analyze, show};
-use arrow::datatypes::DataType;
-use eddyline_protocol::{ColumnType, RelationKind};
+use eddyline_protocol::RelationKind;
 use eddyline_sql::bind::dml::{self, bulk_insert, copy};
 use eddyline_sql::bind::utility::{feed, session, verify};
 use eddyline_sql::bind::{Binder, DependencyNames, privileges, query};
 use eddyline_sql::parse::{CreateTree, StatementTree, on_big_stack};
 use eddyline_sql::statement::{BindContext, BoundStatement, ParsedStatement};
-use eddyline_types::sql_types::{PADDED_TEXT, with_elements};
-use eddyline_types::{Result, SqlType};
+use eddyline_types::Result;
+use eddyline_types::sql_types::UnmodifiedType;
 use sqlparser::ast::{ObjectType, Statement};
 
 /// Binds a statement. `types` are types of `$1`, `$2`, ... as far as the client gave them.
 pub fn bind(
     parsed: &ParsedStatement,
     context: &BindContext<'_>,
-    types: &[Option<DataType>],
+    types: &[Option<UnmodifiedType>],
 ) -> Result<BoundStatement> {
     on_big_stack(|| bind_checked(&Binder::new(parsed, context, types, false)))
 }
@@ -81,7 +80,7 @@ fn bind_tree(binder: &Binder<'_>) -> Result<BoundStatement> {
         StatementTree::Prepare { name, types, statement } => {
             let types = types
                 .iter()
-                .map(|of| Ok(parameter_type(binder.declared_type("", of)?.ty)))
+                .map(|of| Ok(binder.declared_type("", of)?.ty.unmodified()))
                 .collect::<Result<_>>()?;
             Ok(BoundStatement::Prepare { name: name.clone(), types, statement: statement.clone() })
         }
@@ -145,9 +144,4 @@ fn bind_sql(binder: &Binder<'_>, statement: &Statement) -> Result<BoundStatement
         Statement::Truncate(statement) => truncate::bind(binder, statement),
         other => session::bind_session(binder, other),
     }
-}
-
-fn parameter_type(declared: ColumnType) -> DataType {
-    let is_padded = matches!(declared.sql_type().element(), SqlType::Char(_));
-    if is_padded { with_elements(&declared.data_type, PADDED_TEXT) } else { declared.data_type }
 }

@@ -2,8 +2,9 @@
 
 use crate::declared_type::DeclaredType;
 use crate::domain_type::DomainType;
+use crate::{Catalog, Relation, RelationKind};
 use arrow::datatypes::DataType;
-use eddyline_types::sql_types::{self, UserType};
+use eddyline_types::sql_types::{self, TypeIdentity, UnmodifiedType, UserType};
 use eddyline_types::{Error, ObjectId, Result, SqlState, SqlType};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -95,6 +96,27 @@ impl ColumnType {
         }
     }
 
+    /// The type of an array of such values.
+    pub fn array(self) -> Self {
+        let length = self.length.map(|length| TextLength { blanks_ignored: false, ..length });
+        ColumnType { data_type: DataType::new_list(self.data_type, true), length, ..self }
+    }
+
+    /// The identity of its type, or of its domain's base type.
+    pub fn base_identity(&self) -> TypeIdentity {
+        match self.declared.as_ref().and_then(|declared| declared.id) {
+            Some(id) => TypeIdentity::User(id),
+            None if matches!(self.sql_type().element(), SqlType::Char(_)) => TypeIdentity::Char,
+            None => TypeIdentity::Storage,
+        }
+    }
+
+    /// As a function's signature has it. [`Catalog::column_type`] is the inverse.
+    pub fn unmodified(&self) -> UnmodifiedType {
+        let domain = self.domain.as_ref().map(|domain| TypeIdentity::User(domain.of.id));
+        UnmodifiedType::new(&self.data_type, domain.unwrap_or_else(|| self.base_identity()))
+    }
+
     /// The name of its type in REST and in messages, where all strings are `text`.
     pub fn type_name(&self) -> String {
         match self.declared.as_ref().filter(|declared| declared.id.is_some()) {
@@ -178,6 +200,52 @@ impl ColumnType {
 
     pub fn uses_type(&self, id: ObjectId) -> bool {
         self.user_types().contains(&id)
+    }
+}
+
+impl Relation {
+    /// The type that CREATE TYPE or CREATE DOMAIN has defined.
+    pub fn defined_type(&self) -> Option<ColumnType> {
+        let mut ty = self.columns.first().filter(|_| self.kind() == RelationKind::Type)?.ty.clone();
+        match &mut ty.domain {
+            Some(domain) => Arc::make_mut(domain).of.id = self.id,
+            None => Arc::make_mut(ty.declared.get_or_insert_default()).id = Some(self.id),
+        }
+        Some(ty)
+    }
+}
+
+fn array_depth(of: &DataType) -> usize {
+    if let DataType::List(element) = of { 1 + array_depth(element.data_type()) } else { 0 }
+}
+
+impl Catalog {
+    /// A type with the present labels, fields and constraints of its definition.
+    pub fn column_type(&self, of: &UnmodifiedType) -> Result<ColumnType> {
+        let plain = ColumnType::new(of.storage.clone());
+        let id = match of.identity {
+            TypeIdentity::Storage => return Ok(plain),
+            TypeIdentity::Char => {
+                return Ok(ColumnType { scalar_type: Some(SqlType::Char(None)), ..plain });
+            }
+            TypeIdentity::User(id) => id,
+        };
+        let defined = self.relations.get(&id).and_then(|relation| relation.defined_type());
+        let defined = defined.ok_or_else(|| {
+            Error::user(SqlState::UNDEFINED_OBJECT, format!("type {id} does not exist"))
+        })?;
+        let levels = array_depth(&defined.data_type)..array_depth(&of.storage);
+        Ok(levels.fold(defined, |element, _| element.array()))
+    }
+
+    /// The name of a user-defined type or of its array, with the schema.
+    pub fn user_type_name(&self, of: &UnmodifiedType) -> Option<String> {
+        let TypeIdentity::User(id) = of.identity else { return None };
+        let relation = self.relations.get(&id)?;
+        let levels = array_depth(&relation.defined_type()?.data_type)..array_depth(&of.storage);
+        let [schema, name] = [&relation.schema_name, &relation.name]
+            .map(|name| eddyline_types::identifier::quote_ident(name));
+        Some(format!("{schema}.{name}{}", "[]".repeat(levels.len())))
     }
 }
 

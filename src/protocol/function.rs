@@ -4,6 +4,7 @@
 use crate::codec::{added_in, since};
 use arrow::array::{ArrayRef, BooleanArray, UInt32Array};
 use arrow::datatypes::{DataType, Field};
+use eddyline_types::sql_types::{TypeIdentity, UnmodifiedType};
 use eddyline_types::{Error, Result};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -28,6 +29,9 @@ pub struct FunctionDef {
     /// a user's. Decided once, so that no later change gives a function's callers another one.
     #[serde(deserialize_with = "since::<27, _, _>", serialize_with = "added_in::<27, _, _>")]
     pub needs_schema: bool,
+    /// Those of the arguments, and then of the result's columns. Empty if the storage tells all.
+    #[serde(deserialize_with = "since::<27, _, _>", serialize_with = "added_in::<27, _, _>")]
+    pub identities: Vec<TypeIdentity>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -189,6 +193,31 @@ pub enum FunctionReturns {
 }
 
 impl FunctionDef {
+    /// A function in another language exchanges Arrow arrays, whose decimals keep their scale.
+    fn type_at(&self, position: usize, storage: &DataType) -> UnmodifiedType {
+        let identity = self.identities.get(position).copied().unwrap_or_default();
+        match self.procedural {
+            None => UnmodifiedType::new(storage, identity),
+            Some(_) => UnmodifiedType { storage: storage.clone(), identity },
+        }
+    }
+
+    pub fn argument_types(&self) -> Vec<UnmodifiedType> {
+        self.arguments.iter().enumerate().map(|(at, of)| self.type_at(at, &of.data_type)).collect()
+    }
+
+    /// The name and type of each column of the result.
+    pub fn result_columns(&self) -> Vec<(String, UnmodifiedType)> {
+        let first = self.arguments.len();
+        match &self.returns {
+            FunctionReturns::Value(of) => vec![(self.name.clone(), self.type_at(first, of))],
+            FunctionReturns::Rows(columns) => (first..)
+                .zip(columns)
+                .map(|(at, (name, of))| (name.clone(), self.type_at(at, of)))
+                .collect(),
+        }
+    }
+
     /// Whether it accepts `count` arguments.
     pub fn takes(&self, count: usize) -> bool {
         let least = self.arguments.iter().take_while(|a| a.default.is_none()).count();

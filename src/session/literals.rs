@@ -3,6 +3,7 @@
 use arrow::array::{ArrayRef, Int32Array, Int64Array, StringArray};
 use arrow::datatypes::DataType;
 use eddyline_expr::assignment::assign;
+use eddyline_types::sql_types::UnmodifiedType;
 use eddyline_types::sql_types::{NUMERIC, UUID};
 use std::sync::Arc;
 
@@ -45,11 +46,11 @@ pub(crate) struct SqlLiteral<'t> {
 
 impl SqlLiteral<'_> {
     /// The type of a parameter in its place; `None`: the context decides.
-    pub fn parameter_type(&self) -> Option<DataType> {
+    pub fn parameter_type(&self) -> Option<UnmodifiedType> {
         match self.kind {
-            LiteralKind::Integer => Some(DataType::Int32),
-            LiteralKind::BigInteger => Some(DataType::Int64),
-            LiteralKind::Decimal => Some(NUMERIC),
+            LiteralKind::Integer => Some(DataType::Int32.into()),
+            LiteralKind::BigInteger => Some(DataType::Int64.into()),
+            LiteralKind::Decimal => Some(NUMERIC.into()),
             LiteralKind::Text => None,
         }
     }

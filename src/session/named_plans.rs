@@ -8,8 +8,8 @@ use crate::session::Session;
 use crate::session::client_statement::{ClientStatement, EvictableStatement};
 use crate::statement::{NamedStatement, PreparedStatement, SessionStatement};
 use arrow::array::ArrayRef;
-use arrow::datatypes::DataType;
 use eddyline_ledger::MemoryKind;
+use eddyline_types::sql_types::UnmodifiedType;
 use eddyline_types::{Error, Result};
 use parking_lot::Mutex;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -24,7 +24,7 @@ impl Session {
     pub fn shared_named_statement(
         &self,
         sql: &str,
-        hints: &[Option<DataType>],
+        hints: &[Option<UnmodifiedType>],
     ) -> Option<ClientStatement> {
         let text = sql.trim().trim_end_matches(';').trim_end();
         let definition = NamedStatement { text: text.into(), hints: hints.into() };
@@ -131,7 +131,11 @@ impl Session {
     }
 
     /// `None` if other sessions could not use a plan of this text.
-    fn shared_plan_key(&self, text: &Arc<str>, hints: &Arc<[Option<DataType>]>) -> Option<PlanKey> {
+    fn shared_plan_key(
+        &self,
+        text: &Arc<str>,
+        hints: &Arc<[Option<UnmodifiedType>]>,
+    ) -> Option<PlanKey> {
         if !self.sees_only_shared_objects() || mentions_now(text) {
             return None;
         }

@@ -7,11 +7,11 @@ use crate::prepared::BindEnvironment;
 use crate::read_consistency::Access;
 use crate::session::Session;
 use crate::statement::{PreparedStatement, SessionStatement};
-use arrow::datatypes::DataType;
 use eddyline_env::spawn;
 use eddyline_expr::cancellation;
 use eddyline_ledger::MemoryKind;
 use eddyline_serving::{CancelReason, CancelToken};
+use eddyline_types::sql_types::UnmodifiedType;
 use eddyline_types::{Result, SqlState};
 use std::sync::Arc;
 
@@ -78,7 +78,7 @@ impl Session {
     pub(crate) fn bind(
         &self,
         statement: &SessionStatement,
-        hints: &[Option<DataType>],
+        hints: &[Option<UnmodifiedType>],
     ) -> Result<PreparedStatement> {
         let is_long = statement.text().len() > LONG_TEXT;
         let bind = || {
@@ -99,7 +99,7 @@ impl Session {
     pub async fn prepare(
         &mut self,
         statement: &SessionStatement,
-        hints: &[Option<DataType>],
+        hints: &[Option<UnmodifiedType>],
     ) -> Result<Arc<PreparedStatement>> {
         let cancel = self.entry.start_unbound(statement.text(), &self.transaction);
         let _deadline =
@@ -114,7 +114,7 @@ impl Session {
     pub(crate) async fn plan(
         &mut self,
         statement: &SessionStatement,
-        hints: &[Option<DataType>],
+        hints: &[Option<UnmodifiedType>],
         cancel: &CancelToken,
     ) -> Result<Arc<PreparedStatement>> {
         self.refresh_catalog().await;

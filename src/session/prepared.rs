@@ -17,6 +17,7 @@ use eddyline_system::{
     CatalogReader, ScalarUDF, SessionFunctionContext, StatementShape, SystemSchemas, TableFunction,
     TableSource,
 };
+use eddyline_types::sql_types::UnmodifiedType;
 use eddyline_types::wire_column::WireColumn;
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use parking_lot::Mutex;
@@ -132,7 +133,7 @@ impl<'a> BindEnvironment<'a> {
     pub fn prepare(
         &self,
         statement: &SessionStatement,
-        hints: &[Option<DataType>],
+        hints: &[Option<UnmodifiedType>],
     ) -> Result<PreparedStatement> {
         let (plan, parameters, result) = self.bound(statement.parsed(), hints)?;
         Ok(PreparedStatement {
@@ -158,7 +159,7 @@ impl<'a> BindEnvironment<'a> {
     fn bound(
         &self,
         parsed: &ParsedStatement,
-        hints: &[Option<DataType>],
+        hints: &[Option<UnmodifiedType>],
     ) -> Result<(Arc<BoundStatement>, Vec<DataType>, Option<SchemaRef>)> {
         let (catalog, login) = (self.catalog.clone(), self.session.login().to_owned());
         let initial = self.session.variables.initial().clone();

@@ -8,6 +8,7 @@ use eddyline_sql::statement::{
 };
 use eddyline_system::StatementShape;
 use eddyline_types::ObjectId;
+use eddyline_types::sql_types::UnmodifiedType;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -59,7 +60,7 @@ pub struct PreparedStatement {
     pub result: Option<SchemaRef>,
     /// The parsed statement.
     pub statement: SessionStatement,
-    pub(crate) hints: Vec<Option<DataType>>,
+    pub(crate) hints: Vec<Option<UnmodifiedType>>,
     pub(crate) plan: Arc<BoundStatement>,
     pub(crate) catalog_version: (u64, u64),
     pub(crate) settings: Arc<BTreeMap<String, String>>,
@@ -144,7 +145,7 @@ impl PreparedStatement {
 #[derive(Clone, Debug)]
 pub struct NamedStatement {
     pub(crate) text: Arc<str>,
-    pub(crate) hints: Arc<[Option<DataType>]>,
+    pub(crate) hints: Arc<[Option<UnmodifiedType>]>,
 }
 
 impl NamedStatement {

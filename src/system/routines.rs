@@ -9,7 +9,9 @@ use eddyline_protocol::function::{
     ArgumentDef, FunctionDef, FunctionLanguage, FunctionReturns, FunctionVolatility, ProceduralDef,
 };
 use eddyline_protocol::privileges::PrivilegeObject;
-use eddyline_protocol::{Catalog, Relation};
+use eddyline_protocol::{Catalog, ColumnDef, Relation};
+use eddyline_types::identifier::quote_ident;
+use eddyline_types::sql_types::{TypeIdentity, UnmodifiedType};
 use eddyline_types::{Result, sql_types};
 
 /// The OIDs of the language `sql` and the type `record`.
@@ -66,14 +68,13 @@ pub(super) fn routines(catalog: &Catalog, rows: &mut SystemRows) -> Result<()> {
     let namespaces = postgres::namespaces(catalog);
     for (relation, function) in functions(catalog) {
         let types: Vec<ScalarValue> = function
-            .arguments
+            .argument_types()
             .iter()
-            .map(|a| ScalarValue::UInt32(Some(sql_types::oid(&a.data_type))))
+            .map(|of| ScalarValue::UInt32(Some(type_oid(catalog, of))))
             .collect();
-        let result = match &function.returns {
-            FunctionReturns::Value(of) => sql_types::oid(of),
-            FunctionReturns::Rows(columns) if columns.len() == 1 => sql_types::oid(&columns[0].1),
-            FunctionReturns::Rows(_) => RECORD,
+        let result = match &function.result_columns()[..] {
+            [(_, of)] => type_oid(catalog, of),
+            _ => RECORD,
         };
         let names: Vec<ScalarValue> =
             function.arguments.iter().map(|a| text(a.name.clone().unwrap_or_default())).collect();
@@ -125,8 +126,21 @@ fn of(catalog: &Catalog, oid: i32) -> Option<(&Relation, &FunctionDef)> {
     Some((relation, relation.function()?))
 }
 
-fn listed(arguments: &[ArgumentDef], with_defaults: bool) -> String {
-    let one = |a: &ArgumentDef| {
+fn type_oid(catalog: &Catalog, of: &UnmodifiedType) -> u32 {
+    catalog
+        .column_type(of)
+        .map_or(0, |ty| super::types::identity(&ColumnDef::of_type("", ty)).0 as u32)
+}
+
+fn type_name(catalog: &Catalog, of: &UnmodifiedType) -> String {
+    match (of.identity, catalog.column_type(of)) {
+        (TypeIdentity::Char, Ok(ty)) => ty.sql_type().to_string(),
+        _ => catalog.user_type_name(of).unwrap_or_else(|| sql_types::sql_name(&of.storage)),
+    }
+}
+
+fn listed(catalog: &Catalog, function: &FunctionDef, with_defaults: bool) -> String {
+    let one = |(a, of): (&ArgumentDef, UnmodifiedType)| {
         let name = a.name.iter().map(|name| format!("{name} ")).collect::<String>();
         let default = a
             .default
@@ -134,36 +148,34 @@ fn listed(arguments: &[ArgumentDef], with_defaults: bool) -> String {
             .filter(|_| with_defaults)
             .map(|d| format!(" DEFAULT {d}"))
             .collect::<String>();
-        format!("{name}{}{default}", sql_types::sql_name(&a.data_type))
+        format!("{name}{}{default}", type_name(catalog, &of))
     };
-    arguments.iter().map(one).collect::<Vec<_>>().join(", ")
+    function.arguments.iter().zip(function.argument_types()).map(one).collect::<Vec<_>>().join(", ")
 }
 
 /// As CREATE FUNCTION takes them.
 pub(super) fn arguments(catalog: &Catalog, oid: i32) -> Option<String> {
-    Some(of(catalog, oid).map_or_else(String::new, |(_, f)| listed(&f.arguments, true)))
+    Some(of(catalog, oid).map_or_else(String::new, |(_, f)| listed(catalog, f, true)))
 }
 
 /// Without defaults: what ALTER and DROP FUNCTION take.
 pub(super) fn identity(catalog: &Catalog, oid: i32) -> Option<String> {
-    Some(of(catalog, oid).map_or_else(String::new, |(_, f)| listed(&f.arguments, false)))
+    Some(of(catalog, oid).map_or_else(String::new, |(_, f)| listed(catalog, f, false)))
 }
 
 /// The RETURNS clause.
 pub(super) fn result(catalog: &Catalog, oid: i32) -> Option<String> {
     let (_, function) = of(catalog, oid)?;
-    Some(match &function.returns {
-        FunctionReturns::Value(of) => sql_types::sql_name(of),
-        FunctionReturns::Rows(columns) => match columns.as_slice() {
-            [(name, of)] if *name == function.name => format!("SETOF {}", sql_types::sql_name(of)),
-            _ => {
-                let columns: Vec<String> = columns
-                    .iter()
-                    .map(|(name, of)| format!("{name} {}", sql_types::sql_name(of)))
-                    .collect();
-                format!("TABLE({})", columns.join(", "))
-            }
-        },
+    let columns = function.result_columns();
+    Some(match (&function.returns, &columns[..]) {
+        (FunctionReturns::Value(_), [(_, of)]) => type_name(catalog, of),
+        (_, [(name, of)]) if *name == function.name => format!("SETOF {}", type_name(catalog, of)),
+        _ => {
+            let columns = columns.iter();
+            let columns = columns
+                .map(|(name, of)| format!("{} {}", quote_ident(name), type_name(catalog, of)));
+            format!("TABLE({})", Vec::from_iter(columns).join(", "))
+        }
     })
 }
 
@@ -178,7 +190,7 @@ pub(super) fn definition(catalog: &Catalog, oid: i32) -> Option<String> {
          $function${}$function$\n",
         relation.schema_name,
         function.name,
-        listed(&function.arguments, true),
+        listed(catalog, function, true),
         result(catalog, oid)?,
         if function.strict { " STRICT\n" } else { "" },
         function.body

@@ -196,7 +196,10 @@ impl<'a> DdlRun<'a> {
                 | DdlStep::Clear(..)
                 | DdlStep::Validate { .. }
                     if is_dry_run => {}
-                DdlStep::Create(create) => Box::pin(self.create(create)).await?,
+                DdlStep::Create(create) => {
+                    eddyline_planner::check_overload(&self.session.catalog(), &create.relation)?;
+                    Box::pin(self.create(create)).await?
+                }
                 DdlStep::CreateIndex(index) => Box::pin(self.create_index(index)).await?,
                 DdlStep::Change(change) => Box::pin(self.change(change.clone())).await?,
                 DdlStep::Drop { relations, cascade } => {

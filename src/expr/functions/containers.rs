@@ -296,6 +296,21 @@ fn truncated(call: &KernelCall<'_>) -> Result<ArrayRef> {
     super::enums::map_elements(&column(call, 0)?, &left)
 }
 
+/// Only spaces may exceed the length.
+fn within_length(call: &KernelCall<'_>) -> Result<ArrayRef> {
+    let length = call.args[1].as_primitive::<arrow::datatypes::Int32Type>().value(0);
+    let is_too_long =
+        |text: &str| text.trim_end_matches(' ').chars().nth(length as usize).is_some();
+    super::enums::map_elements(&column(call, 0)?, &|texts| {
+        if !texts.as_string::<i32>().iter().flatten().any(is_too_long) {
+            return Ok(texts.clone());
+        }
+        let name = call.args[2].as_string::<i32>().value(0);
+        let message = format!("value too long for type {name}({length})");
+        Err(Error::user(SqlState::STRING_TRUNCATION, message))
+    })
+}
+
 fn rounded_times(call: &KernelCall<'_>) -> Result<ArrayRef> {
     let digits = call.args[1].as_primitive::<arrow::datatypes::Int32Type>().value(0);
     super::enums::map_elements(&column(call, 0)?, &|times| {
@@ -395,6 +410,7 @@ pub(super) fn all() -> Vec<Overload> {
             )
         }),
         new("eddy_truncated", &[AnyArray, Int4], false, ResultType::List, truncated),
+        new("eddy_within_length", &[Any, Int4, Text], false, ResultType::Like, within_length),
         new("eddy_rounded_times", &[AnyArray, Int4], false, ResultType::List, rounded_times),
         new(
             "eddy_truncated_intervals",

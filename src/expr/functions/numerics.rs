@@ -113,9 +113,9 @@ pub(super) fn all() -> Vec<Overload> {
                 extreme(call, Ordering::Greater)
             })
         },
-        new("eddy_try_cast", &[ArgType::Any, ArgType::Any], |call| {
-            assign_or_null(&call.args[1], call.result)
-        }),
     ]);
+    all.extend(["eddy_try_cast", crate::ordering::KEY_BOUND].map(|name| {
+        new(name, &[ArgType::Any, ArgType::Any], |call| assign_or_null(&call.args[1], call.result))
+    }));
     all
 }

@@ -47,20 +47,67 @@ pub fn resolve<'a>(
     found.settle(args).ok_or_else(|| unknown(name, args))
 }
 
+/// Chooses among a user's functions that all accept the arguments. A parameter of a user-defined
+/// type is `None`.
+pub fn among(name: &str, candidates: &[Vec<Option<DataType>>], args: &[DataType]) -> Result<usize> {
+    let of = |parameter: &Option<DataType>| parameter.as_ref().and_then(ArgType::of);
+    let types = candidates.iter().map(|all| all.iter().map(|one| of(one).unwrap_or(ArgType::Any)));
+    let types: Vec<Vec<ArgType>> = types.map(Iterator::collect).collect();
+    let found = match &types[..] {
+        [] => return Err(unknown(name, args)),
+        [only] => Some(only),
+        all => select(&Vec::from_iter(all), args, false),
+    };
+    let mut equal = (0..types.len()).filter(|at| Some(&types[*at]) == found);
+    equal.next().filter(|_| equal.next().is_none()).ok_or_else(|| ambiguous(name, args))
+}
+
+pub fn casts_implicitly(from: &DataType, to: &DataType) -> bool {
+    match (from, to, ArgType::of(to)) {
+        (.., Some(to)) => to.takes(from),
+        (DataType::List(from), DataType::List(to), _) => {
+            casts_implicitly(from.data_type(), to.data_type())
+        }
+        (DataType::Struct(from), DataType::Struct(to), _) => {
+            let mut pairs = from.iter().zip(to);
+            from.len() == to.len()
+                && pairs.all(|(from, to)| casts_implicitly(from.data_type(), to.data_type()))
+        }
+        _ => from == to,
+    }
+}
+
+/// A function among which [`select`] chooses.
+trait ParameterList {
+    fn parameter(&self, index: usize) -> ArgType;
+}
+
+impl ParameterList for Overload {
+    fn parameter(&self, index: usize) -> ArgType {
+        Overload::parameter(self, index)
+    }
+}
+
+impl ParameterList for Vec<ArgType> {
+    fn parameter(&self, index: usize) -> ArgType {
+        self[index]
+    }
+}
+
 fn is_untyped(of: &DataType) -> bool {
     *of == DataType::Null
 }
 
-fn select<'a>(
-    candidates: &[&'a Overload],
+fn select<'a, F: ParameterList>(
+    candidates: &[&'a F],
     args: &[DataType],
     is_operator: bool,
-) -> Option<&'a Overload> {
-    let best = |from: Vec<&'a Overload>, score: &dyn Fn(&Overload) -> usize| {
+) -> Option<&'a F> {
+    let best = |from: Vec<&'a F>, score: &dyn Fn(&F) -> usize| {
         let most = from.iter().map(|o| score(o)).max().unwrap_or(0);
         from.into_iter().filter(|o| score(o) == most).collect::<Vec<_>>()
     };
-    let exact = |o: &Overload| {
+    let exact = |o: &F| {
         args.iter().enumerate().filter(|(i, a)| !is_untyped(a) && o.parameter(*i).is(a)).count()
     };
     if let Some(same) = candidates.iter().find(|o| exact(o) == args.len()) {
@@ -79,7 +126,7 @@ fn select<'a>(
         }
     }
     let mut left = best(candidates.to_vec(), &exact);
-    let preferred = |o: &Overload| {
+    let preferred = |o: &F| {
         let fits = |(i, a): (usize, &DataType)| {
             let wanted = o.parameter(i);
             let category = ArgType::of(a).map(ArgType::category);
@@ -102,7 +149,10 @@ fn select<'a>(
 
 /// Untyped arguments are text if any candidate accepts text there; otherwise they take the category
 /// that all candidates share.
-fn by_category<'a>(mut left: Vec<&'a Overload>, args: &[DataType]) -> Option<Vec<&'a Overload>> {
+fn by_category<'a, F: ParameterList>(
+    mut left: Vec<&'a F>,
+    args: &[DataType],
+) -> Option<Vec<&'a F>> {
     let open: Vec<usize> = (0..args.len()).filter(|i| is_untyped(&args[*i])).collect();
     if open.is_empty() {
         return None;
@@ -115,9 +165,9 @@ fn by_category<'a>(mut left: Vec<&'a Overload>, args: &[DataType]) -> Option<Vec
             None if categories.iter().all(|c| *c == categories[0]) => categories[0],
             None => continue,
         };
-        let fits: Vec<&Overload> =
+        let fits: Vec<&F> =
             left.iter().copied().filter(|o| o.parameter(i).category() == wanted).collect();
-        let preferred: Vec<&Overload> =
+        let preferred: Vec<&F> =
             fits.iter().copied().filter(|o| o.parameter(i).is_preferred()).collect();
         left = if preferred.is_empty() { fits } else { preferred };
     }
@@ -125,7 +175,7 @@ fn by_category<'a>(mut left: Vec<&'a Overload>, args: &[DataType]) -> Option<Vec
 }
 
 /// If all typed arguments have one type, assumes it for the untyped ones.
-fn by_known_type<'a>(left: &[&'a Overload], args: &[DataType]) -> Option<&'a Overload> {
+fn by_known_type<'a, F: ParameterList>(left: &[&'a F], args: &[DataType]) -> Option<&'a F> {
     let known = args.iter().find(|a| !is_untyped(a))?;
     if args.iter().any(|a| !is_untyped(a) && a != known) {
         return None;

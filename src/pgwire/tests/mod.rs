@@ -12,6 +12,7 @@ use eddyline_session::{
     CancelKey, CommandTag, CopyIn, CopyOptions, Notice, SessionOptions, StatementOutcome,
     TransactionStatus,
 };
+use eddyline_types::sql_types::UnmodifiedType;
 use eddyline_types::sql_types::parse_name;
 use eddyline_types::{Error, ErrorKind, ObjectId, Result, SqlState};
 use futures::{SinkExt, StreamExt, TryStreamExt, stream};
@@ -229,7 +230,7 @@ impl WireSession for FakeSession {
     async fn prepare(
         &mut self,
         statement: &String,
-        hints: &[Option<DataType>],
+        hints: &[Option<UnmodifiedType>],
     ) -> Result<Arc<FakePrepared>> {
         let words: Vec<String> = statement.split_whitespace().map(str::to_owned).collect();
         let echoed: Vec<&str> = words[1..].iter().map(String::as_str).collect();
@@ -238,7 +239,10 @@ impl WireSession for FakeSession {
             "echo" => {
                 (echoed.iter().map(|t| parse_name(t).unwrap()).collect(), Some(schema(&echoed)))
             }
-            "hinted" => (hints.iter().map(|h| h.clone().unwrap_or(DataType::Utf8)).collect(), None),
+            "hinted" => (
+                hints.iter().map(|h| h.clone().map_or(DataType::Utf8, |of| of.storage)).collect(),
+                None,
+            ),
             "fail" if words.len() > 1 => (vec![], Some(schema(&["int8", "text"]))),
             _ => (vec![], None),
         };

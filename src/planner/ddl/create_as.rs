@@ -7,6 +7,7 @@ use eddyline_sql::bind::Binder;
 use eddyline_sql::bind::names::quoted;
 use eddyline_sql::parse::CreateTree;
 use eddyline_sql::statement::{BoundStatement, DdlStatement, DdlStep, TableLoad};
+use eddyline_types::sql_types::UnmodifiedType;
 use eddyline_types::{Error, Result, SqlState};
 
 pub(crate) fn bind(binder: &Binder<'_>, tree: &CreateTree) -> Result<BoundStatement> {
@@ -49,7 +50,7 @@ pub(crate) fn bind(binder: &Binder<'_>, tree: &CreateTree) -> Result<BoundStatem
     });
     relation.definition =
         format!("CREATE TABLE {} ({})", tree.name, items.collect::<Result<Vec<_>>>()?.join(", "));
-    let parameters = planned.parameters.clone();
+    let parameters = UnmodifiedType::storage_of(&planned.parameters);
     let load =
         TableLoad { reads: binder.reads.borrow().iter().copied().collect(), rows: planned.bound() };
     let mut steps = create::finish_table(binder, tree, relation)?.into_steps();

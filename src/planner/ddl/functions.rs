@@ -1,30 +1,21 @@
 //! CREATE and DROP FUNCTION, and the definition of a function in SQL.
 
+use super::signatures::{self, FunctionSignature, has_types, signature, type_name, type_of};
 use super::{create, drop};
 use eddyline_expr::assignment::is_assignable;
 use eddyline_expr::pg_types;
 use eddyline_protocol::catalog::DEFAULT_SCHEMA;
-use eddyline_protocol::function::{ArgumentDef, FunctionDef, FunctionReturns};
+use eddyline_protocol::function::FunctionDef;
 use eddyline_protocol::privileges::PrivilegeObject;
 use eddyline_protocol::{Relation, RelationBody, RelationKind};
 use eddyline_sql::bind::Binder;
 use eddyline_sql::bind::expr::{TypedExpr, null};
 use eddyline_sql::bind::query::scope::FromItem;
-use eddyline_sql::bind::types::arrow_type;
 use eddyline_sql::bind::user_functions::{body_of, invalid_definition};
-use eddyline_sql::parse::fold;
-use eddyline_sql::parse::nested_types::SEPARATOR;
 use eddyline_sql::statement::{BoundStatement, CreateRelation, DdlStep};
-use eddyline_types::sql_types::legacy_storage;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, Expr, Ident, ObjectName};
 use std::sync::Arc;
-
-/// `total(integer, text)`.
-fn signature(name: &str, arguments: &[ArgumentDef]) -> String {
-    let types: Vec<String> = arguments.iter().map(|a| pg_types::name(&a.data_type)).collect();
-    format!("{name}({})", types.join(", "))
-}
 
 pub(crate) fn bind_create(
     binder: &Binder<'_>,
@@ -42,27 +33,25 @@ pub(super) fn create(
     or_replace: bool,
     if_not_exists: bool,
 ) -> Result<BoundStatement> {
-    let name_with = |arguments: &[ArgumentDef]| {
+    let (catalog, types) = (binder.context.catalog, function.argument_types());
+    let place_of = |signature: &str| {
         let mut place = name.clone();
         place.0.pop();
-        let last = Ident::with_quote('"', signature(&function.name, arguments));
-        place.0.push(ast::ObjectNamePart::Identifier(last));
+        place.0.push(ast::ObjectNamePart::Identifier(Ident::with_quote('"', signature)));
         place
     };
-    let place = name_with(&function.arguments);
-    // Earlier releases named a `json` argument `jsonb`.
-    let earlier = function
-        .arguments
-        .iter()
-        .map(|a| ArgumentDef { data_type: legacy_storage(&a.data_type), ..a.clone() });
+    let place = place_of(&signature(catalog, &function.name, &types));
+    // Earlier releases named a `json` argument `jsonb`, and kept the scale of a number.
+    let own_schema = binder.qualified(name)?.schema;
     let existing = binder
-        .relation(&place)
-        .or_else(|_| binder.relation(&name_with(&Vec::from_iter(earlier))))
-        .ok()
-        .filter(|r| r.function().is_some());
-    let schema = binder.qualified(name)?.schema;
-    let schema = schema.as_deref().unwrap_or(DEFAULT_SCHEMA);
-    let planned = checked(binder, &binder.resolvable(&function, schema))?;
+        .functions(own_schema.as_deref(), &function.name)
+        .find(|(_, other)| has_types(other, &types))
+        .and_then(|(found, _)| binder.relation(&place_of(&found.name)).ok());
+    let schema = own_schema.as_deref().unwrap_or(DEFAULT_SCHEMA);
+    let mut planned = checked(binder, &binder.resolvable(&function, schema))?;
+    planned.extend(signatures::user_types(&function));
+    planned.sort();
+    planned.dedup();
     if let Some(existing) = &existing
         && or_replace
     {
@@ -73,13 +62,10 @@ pub(super) fn create(
         Ok(Ok(relation)) => relation,
         Ok(Err(bound)) => return Ok(bound),
         Err(e) if e.sqlstate() == SqlState::DUPLICATE_TABLE => {
-            let message =
-                format!("function \"{}\" already exists with same argument types", function.name);
-            return Err(Error::user(SqlState::DUPLICATE_FUNCTION, message));
+            return Err(signatures::duplicate(&function));
         }
         Err(e) => return Err(e),
     };
-    check_overload(binder, &relation, &function)?;
     let relations = &binder.context.catalog.relations;
     if planned.iter().any(|id| relations.get(id).is_some_and(|r| r.is_temporary())) {
         return Err(Error::unsupported("functions must not use temporary tables"));
@@ -131,8 +117,11 @@ fn replace(
     // release may need a new name.
     let is_shared = existing.owner != binder.context.user
         || binder.context.catalog.grants.contains_key(&PrivilegeObject::Relation(existing.id));
+    let is_overloaded = binder.functions(Some(&existing.schema_name), &function.name).count() > 1;
     if is_shared
-        || existing.name == signature(&function.name, &function.arguments)
+        || is_overloaded
+        || existing.name
+            == signature(binder.context.catalog, &function.name, &function.argument_types())
         || binder.context.catalog.dependents(existing.id).next().is_some()
     {
         ddl.steps.extend(
@@ -152,93 +141,6 @@ fn replace(
     ddl.steps
         .extend(create(&binder.in_catalog(&catalog), name, function, false, false)?.into_steps());
     Ok(ddl.into())
-}
-
-/// Functions of one name must differ in their number of arguments.
-fn check_overload(binder: &Binder<'_>, relation: &Relation, function: &FunctionDef) -> Result<()> {
-    let counts =
-        |f: &FunctionDef| (0..=f.arguments.len()).filter(|n| f.takes(*n)).collect::<Vec<_>>();
-    let is_like = |r: &&Arc<Relation>| {
-        let other = r
-            .function()
-            .filter(|f| f.name == function.name && r.schema_name == relation.schema_name);
-        other.is_some_and(|f| counts(f).iter().any(|n| function.takes(*n)))
-    };
-    if let Some(like) = binder.context.catalog.relations.values().find(is_like) {
-        let message = format!(
-            "{} takes the same number of arguments; overloading by argument type is not supported",
-            like.name
-        );
-        return Err(Error::unsupported(message).with_hint("Give it another name."));
-    }
-    Ok(())
-}
-
-/// The type of an argument or a result: any that has no name in the catalog.
-fn type_of(binder: &Binder<'_>, written: &ast::DataType) -> Result<arrow::datatypes::DataType> {
-    const HINT: &str = "User-defined types are not supported as arguments and results.";
-    if written.to_string().contains(SEPARATOR) {
-        let nested = binder.declared_type("", written)?;
-        let has_enum = nested.ty.declared.is_some_and(|declared| declared.has_enum());
-        return if has_enum {
-            Err(Error::unsupported("an enum inside a STRUCT or MAP is not supported here")
-                .with_hint(HINT))
-        } else {
-            Ok(nested.ty.data_type)
-        };
-    }
-    arrow_type(written).map_err(|error| {
-        if error.sqlstate() == SqlState::UNDEFINED_OBJECT { error.with_hint(HINT) } else { error }
-    })
-}
-
-pub(super) fn declared_signature(
-    binder: &Binder<'_>,
-    name: &str,
-    written: &[ast::OperateFunctionArg],
-    returns: Option<&ast::FunctionReturnType>,
-) -> Result<(Vec<ArgumentDef>, FunctionReturns)> {
-    let mut arguments = Vec::new();
-    for argument in written {
-        if matches!(argument.mode, Some(ast::ArgMode::Out | ast::ArgMode::InOut)) {
-            return Err(Error::unsupported("OUT arguments are not supported")
-                .with_hint("Use RETURNS TABLE (column type, ...)."));
-        }
-        let data_type = type_of(binder, &argument.data_type)?;
-        if argument.default_expr.is_none()
-            && arguments.last().is_some_and(|a: &ArgumentDef| a.default.is_some())
-        {
-            return Err(invalid_definition(
-                "input parameters after one with a default value must also have defaults",
-            ));
-        }
-        let argument_name = argument.name.as_ref().map(|n| fold(&n.value, n.quote_style.is_some()));
-        if argument_name.is_some() && arguments.iter().any(|a| a.name == argument_name) {
-            return Err(invalid_definition(format!(
-                "parameter name \"{}\" used more than once",
-                argument_name.unwrap_or_default()
-            )));
-        }
-        let default = argument.default_expr.as_ref().map(ToString::to_string);
-        arguments.push(ArgumentDef { name: argument_name, data_type, default });
-    }
-    let returns = match returns {
-        None => return Err(invalid_definition("function result type must be specified")),
-        Some(ast::FunctionReturnType::DataType(ast::DataType::Table(Some(columns)))) => {
-            let column = |c: &ast::ColumnDef| {
-                Ok((
-                    fold(&c.name.value, c.name.quote_style.is_some()),
-                    type_of(binder, &c.data_type)?,
-                ))
-            };
-            FunctionReturns::Rows(columns.iter().map(column).collect::<Result<_>>()?)
-        }
-        Some(ast::FunctionReturnType::DataType(of)) => FunctionReturns::Value(type_of(binder, of)?),
-        Some(ast::FunctionReturnType::SetOf(of)) => {
-            FunctionReturns::Rows(vec![(name.to_owned(), type_of(binder, of)?)])
-        }
-    };
-    Ok((arguments, returns))
 }
 
 /// Converts CREATE FUNCTION to a catalog entry.
@@ -261,7 +163,7 @@ fn defined(binder: &Binder<'_>, name: String, create: &ast::CreateFunction) -> R
             "temporary functions and functions with SET clauses are not supported",
         ));
     }
-    let (arguments, returns) = declared_signature(
+    let FunctionSignature { arguments, returns, identities } = signatures::declared_signature(
         binder,
         &name,
         create.args.as_deref().unwrap_or_default(),
@@ -291,6 +193,7 @@ fn defined(binder: &Binder<'_>, name: String, create: &ast::CreateFunction) -> R
         strict,
         procedural: None,
         needs_schema: false,
+        identities,
     };
     body_of(&function)?;
     Ok(function)
@@ -303,15 +206,11 @@ fn checked(binder: &Binder<'_>, function: &FunctionDef) -> Result<Vec<eddyline_t
     }
     let inner = Binder::new(binder.parsed, &binder.context, &[], false)
         .with_dependencies(binder.dependencies.clone());
-    let any = function
-        .arguments
-        .iter()
-        .map(|a| Ok(TypedExpr::new(null(&a.data_type)?, a.data_type.clone())));
+    let catalog = binder.context.catalog;
+    let any = function.argument_types().into_iter();
+    let any = any.map(|of| Ok(TypedExpr::of_type(null(&of.storage)?, &catalog.column_type(&of)?)));
     let any = any.collect::<Result<Vec<_>>>()?;
-    let declared = match &function.returns {
-        FunctionReturns::Value(of) => vec![of],
-        FunctionReturns::Rows(columns) => columns.iter().map(|(_, of)| of).collect(),
-    };
+    let declared = Vec::from_iter(function.result_columns().into_iter().map(|(_, of)| of));
     let body = inner.infer(|binder| {
         binder.enter(&FromItem::one_row(), "FROM");
         binder.function_body(function, any.clone())
@@ -320,7 +219,7 @@ fn checked(binder: &Binder<'_>, function: &FunctionDef) -> Result<Vec<eddyline_t
         body.map_err(|e| e.context(format!("in function \"{}\"", function.name)))?.0.columns;
     let mismatch = |detail: String| {
         let of =
-            if let [one] = declared.as_slice() { pg_types::name(one) } else { "record".into() };
+            if let [one] = declared.as_slice() { type_name(catalog, one) } else { "record".into() };
         invalid_definition(format!("return type mismatch in function declared to return {of}"))
             .with_detail(detail)
     };
@@ -332,7 +231,7 @@ fn checked(binder: &Binder<'_>, function: &FunctionDef) -> Result<Vec<eddyline_t
         )));
     }
     for (field, wanted) in given.iter().zip(&declared) {
-        if !is_assignable(&field.as_written().ty, wanted, false) {
+        if !is_assignable(&field.as_written().ty, &wanted.storage, false) {
             return Err(mismatch(format!("Actual return type is {}.", pg_types::name(&field.ty))));
         }
     }
@@ -358,25 +257,13 @@ pub(crate) fn named(
     let types = types
         .map(|types| types.iter().map(|of| type_of(binder, of)).collect::<Result<Vec<_>>>())
         .transpose()?;
-    let has_types = |f: &FunctionDef| {
-        types.as_ref().is_none_or(|types| {
-            f.arguments
-                .iter()
-                .map(|a| legacy_storage(&a.data_type))
-                .eq(types.iter().map(legacy_storage))
-        })
-    };
     let found: Vec<&Arc<Relation>> = binder
         .functions(qualified.schema.as_deref(), &qualified.name)
-        .filter(|(_, f)| has_types(f))
+        .filter(|(_, f)| types.as_ref().is_none_or(|types| has_types(f, types)))
         .map(|(r, _)| r)
         .collect();
     let shown = match &types {
-        Some(types) => format!(
-            "{}({})",
-            qualified.name,
-            types.iter().map(pg_types::name).collect::<Vec<_>>().join(", ")
-        ),
+        Some(types) => signature(binder.context.catalog, &qualified.name, types),
         None => qualified.name.clone(),
     };
     match found.as_slice() {

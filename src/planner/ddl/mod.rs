@@ -26,6 +26,7 @@ mod resource_groups;
 pub(super) mod roles;
 pub(super) mod schemas;
 pub(super) mod sequences;
+pub(crate) mod signatures;
 mod sinks;
 mod subscriptions;
 pub(super) mod temporary;

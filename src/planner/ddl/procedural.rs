@@ -1,6 +1,7 @@
 //! The definition of a function in JavaScript or Python, or on a server.
 
 use super::functions;
+use super::signatures::{FunctionSignature, declared_signature};
 use eddyline_protocol::function::{
     FunctionDef, FunctionLanguage, FunctionReturns, FunctionVolatility, ProceduralDef,
 };
@@ -9,6 +10,7 @@ use eddyline_sql::bind::user_functions::invalid_definition;
 use eddyline_sql::bind::utility::feed::duration;
 use eddyline_sql::parse::FunctionTree;
 use eddyline_sql::statement::BoundStatement;
+use eddyline_types::sql_types::TypeIdentity;
 use eddyline_types::value_parse::parse_bool;
 use eddyline_types::{Error, Result, SqlState};
 use std::collections::BTreeMap;
@@ -139,9 +141,15 @@ fn check_privileges(binder: &Binder<'_>, definition: &ProceduralDef) -> Result<(
 
 pub(crate) fn bind_create(binder: &Binder<'_>, tree: &FunctionTree) -> Result<BoundStatement> {
     let name = binder.qualified(&tree.name)?.name;
-    let (arguments, returns) =
-        functions::declared_signature(binder, &name, &tree.arguments, tree.returns.as_ref())?;
+    let FunctionSignature { arguments, returns, identities } =
+        declared_signature(binder, &name, &tree.arguments, tree.returns.as_ref())?;
     let is_scalar = matches!(returns, FunctionReturns::Value(_));
+    let is_user_defined = |of: &TypeIdentity| matches!(of, TypeIdentity::User(_));
+    if !is_scalar && identities.iter().skip(arguments.len()).any(is_user_defined) {
+        return Err(Error::unsupported(
+            "only a function in SQL can return a set with a user-defined type",
+        ));
+    }
     if tree.is_aggregate && !is_scalar {
         return Err(invalid_definition("an aggregate cannot return a set"));
     }
@@ -164,6 +172,7 @@ pub(crate) fn bind_create(binder: &Binder<'_>, tree: &FunctionTree) -> Result<Bo
     let body = body.ok_or_else(|| invalid_definition("no function body specified"))?;
     let function = FunctionDef {
         needs_schema: false,
+        identities,
         name,
         arguments,
         returns,

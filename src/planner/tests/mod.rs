@@ -10,12 +10,12 @@ mod statements;
 
 pub(crate) use graph_invariants::check_graph;
 
-use arrow::datatypes::DataType;
 use eddyline_protocol::plan::NextIds;
 use eddyline_protocol::{Catalog, Job, JobStatus};
 use eddyline_sql::statement::{
     BindContext, BoundStatement, DdlStep, NoSystemTables, ParsedStatement,
 };
+use eddyline_types::sql_types::UnmodifiedType;
 use eddyline_types::{JobId, ObjectId, Result};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -49,7 +49,7 @@ impl PlannerFixture {
     pub(crate) fn bind_parsed(
         &self,
         parsed: &ParsedStatement,
-        types: &[Option<DataType>],
+        types: &[Option<UnmodifiedType>],
     ) -> Result<BoundStatement> {
         let context = BindContext {
             catalog: &self.catalog,

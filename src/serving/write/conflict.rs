@@ -2,9 +2,9 @@
 //! has locked the values.
 
 use super::changes::keys_of;
-use super::constraints::duplicate;
+use super::constraints::{check_rows, duplicate};
 use super::keys::{EncodedKeyValues, KeySpec};
-use super::rows::{DmlRows, duplicate_key, from_rows, positional, with_row_id};
+use super::rows::{DmlRows, check_not_null, duplicate_key, from_rows, positional, with_row_id};
 use crate::cancel::CancelToken;
 use crate::pin::ReadPoint;
 use crate::reader::RelationReader;
@@ -136,13 +136,9 @@ pub async fn resolve(point: &ReadPoint, insertion: InsertRequest<'_>) -> Result<
             seen.extend(values());
         }
     }
-    let new = by_policy(
-        point,
-        &relation,
-        &filter_record_batch(rows, &BooleanArray::from(free))?,
-        insertion,
-    )
-    .await?;
+    let free = BooleanArray::from(free);
+    check_proposed(&relation, &filter_record_batch(&whole, &arrow::compute::not(&free)?)?)?;
+    let new = by_policy(point, &relation, &filter_record_batch(rows, &free)?, insertion).await?;
     let mut done = from_rows(&relation, DmlKind::Insert, new.clone(), returning, cancel)?;
     let Some((update, matches)) = on.update.zip(all.first()).filter(|_| !pairs.is_empty()) else {
         return Ok(done);
@@ -162,6 +158,15 @@ pub async fn resolve(point: &ReadPoint, insertion: InsertRequest<'_>) -> Result<
         (a, b) => a.or(b),
     };
     Ok(done)
+}
+
+/// A row that conflicts is not written, but must be valid too.
+fn check_proposed(relation: &Relation, rows: &RecordBatch) -> Result<()> {
+    if rows.num_rows() == 0 {
+        return Ok(());
+    }
+    check_not_null(relation, &Vec::from_iter(0..relation.columns.len()), rows)?;
+    relation.rules.checks.iter().try_for_each(|check| check_rows(relation, check, rows))
 }
 
 /// The stored rows that pass the filter, followed by what they become.

@@ -419,7 +419,11 @@ fn renamed(
 }
 
 /// NOT NULL and PRIMARY KEY: neither may hold NULL.
-fn check_not_null(relation: &Relation, columns: &[usize], rows: &RecordBatch) -> Result<()> {
+pub(super) fn check_not_null(
+    relation: &Relation,
+    columns: &[usize],
+    rows: &RecordBatch,
+) -> Result<()> {
     for (array, position) in rows.columns().iter().zip(columns) {
         let column = &relation.columns[*position];
         let required = column.is_required() || relation.key.contains(position);

@@ -2,8 +2,8 @@
 //! are evicted.
 
 use crate::statement::PreparedStatement;
-use arrow::datatypes::DataType;
 use eddyline_ledger::{EvictableCache, MemoryKind, MemoryLedger, MemoryReservation, OwnerName};
+use eddyline_types::sql_types::UnmodifiedType;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,7 +16,7 @@ const EVICTED_DIVISOR: usize = 8;
 pub(crate) enum PlanKey {
     Shared {
         text: Arc<str>,
-        hints: Arc<[Option<DataType>]>,
+        hints: Arc<[Option<UnmodifiedType>]>,
         /// The database, the login and the current role.
         names: [String; 3],
         /// A hash, which only keeps pools from replacing each other's plans.

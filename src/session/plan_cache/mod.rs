@@ -12,8 +12,8 @@ use crate::session::Session;
 use crate::session::caches::{CachedShape, PlanCache, ShapePlan};
 use crate::statement::{PreparedStatement, SessionStatement};
 use arrow::array::ArrayRef;
-use arrow::datatypes::DataType;
 use eddyline_env::clock;
+use eddyline_types::sql_types::UnmodifiedType;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -55,7 +55,7 @@ impl Session {
     pub fn cached_statement(
         &mut self,
         sql: &str,
-        hints: &[Option<DataType>],
+        hints: &[Option<UnmodifiedType>],
     ) -> Option<Arc<PreparedStatement>> {
         // No shape starts with a NUL.
         let key = is_candidate(sql).then(|| (["\0", sql].concat(), hints.to_vec()))?;
@@ -65,7 +65,7 @@ impl Session {
     fn cached(
         &mut self,
         sql: &str,
-        key: (String, Vec<Option<DataType>>),
+        key: (String, Vec<Option<UnmodifiedType>>),
         literals: &[SqlLiteral<'_>],
     ) -> Option<(Arc<PreparedStatement>, Vec<ArrayRef>)> {
         self.transaction.check_alive().ok()?;
@@ -125,10 +125,10 @@ impl Session {
     fn shared_plan(
         &self,
         sql: &str,
-        hints: &[Option<DataType>],
+        hints: &[Option<UnmodifiedType>],
         varying: &[&SqlLiteral<'_>],
     ) -> Option<PreparedStatement> {
-        let prepare = |text: &str, hints: &[Option<DataType>]| {
+        let prepare = |text: &str, hints: &[Option<UnmodifiedType>]| {
             let [statement]: [SessionStatement; 1] =
                 self.parse_quietly(text).ok()?.try_into().ok()?;
             self.bind(&statement, hints).ok()

@@ -6,18 +6,18 @@ use crate::prepared::unknown_statement;
 use crate::session::Session;
 use crate::statement::{NamedStatement, SessionStatement};
 use arrow::array::ArrayRef;
-use arrow::datatypes::DataType;
 use eddyline_expr::{assignment, pg_types};
 use eddyline_ledger::MemoryKind;
 use eddyline_serving::CancelToken;
 use eddyline_sql::statement::ParsedStatement;
+use eddyline_types::sql_types::UnmodifiedType;
 use eddyline_types::{Error, Result, SqlState};
 
 /// PREPARE name AS statement.
 pub(crate) async fn prepare(
     session: &mut Session,
     name: &str,
-    types: &[DataType],
+    types: &[UnmodifiedType],
     parsed: &ParsedStatement,
     cancel: &CancelToken,
 ) -> Result<StatementOutcome> {
@@ -28,7 +28,7 @@ pub(crate) async fn prepare(
         ));
     }
     let statement = SessionStatement::of(parsed.clone());
-    let hints: Vec<Option<DataType>> = types.iter().cloned().map(Some).collect();
+    let hints: Vec<Option<UnmodifiedType>> = types.iter().cloned().map(Some).collect();
     // Bound now for its errors, and again by EXECUTE.
     let named = NamedStatement::of(&*session.plan(&statement, &hints, cancel).await?);
     let held = session.account.hold(MemoryKind::Plan, name.len() + named.bytes())?;

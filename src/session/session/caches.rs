@@ -2,9 +2,9 @@
 
 use crate::session::client_statement::ClientStatement;
 use crate::statement::PreparedStatement;
-use arrow::datatypes::DataType;
 use eddyline_connect::{IcebergQuery, InferredSchema};
 use eddyline_protocol::ConnectorSpec;
+use eddyline_types::sql_types::UnmodifiedType;
 use eddyline_types::{Error, Result};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
@@ -14,7 +14,7 @@ use std::sync::Arc;
 #[derive(Default)]
 pub(crate) struct PlanCache {
     /// By shape, and by the declared types of a statement's own parameters.
-    pub(crate) shapes: HashMap<(String, Vec<Option<DataType>>), CachedShape>,
+    pub(crate) shapes: HashMap<(String, Vec<Option<UnmodifiedType>>), CachedShape>,
     pub(crate) bytes: usize,
     pub(crate) catalog_version: (u64, u64),
     pub(crate) settings: Arc<BTreeMap<String, String>>,

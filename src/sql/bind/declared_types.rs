@@ -7,7 +7,7 @@ use crate::parse::nested_types::SEPARATOR;
 use arrow::datatypes::{DataType, Field};
 use eddyline_protocol::ColumnType;
 use eddyline_protocol::declared_type::DeclaredType;
-use eddyline_protocol::{ColumnDef, RelationKind, TextLength};
+use eddyline_protocol::{ColumnDef, RelationKind};
 use eddyline_types::{Error, Result, SqlState, SqlType, map, vector};
 use sqlparser::ast::{self, ArrayElemTypeDef, DataType as Sql};
 use std::sync::Arc;
@@ -92,16 +92,7 @@ impl Binder<'_> {
                     | ArrayElemTypeDef::Qualified(inner, _),
                 ),
                 _,
-            ) => {
-                let element = self.type_at(inner, depth + 1)?;
-                let length =
-                    element.length.map(|length| TextLength { blanks_ignored: false, ..length });
-                Ok(ColumnType {
-                    data_type: DataType::new_list(element.data_type, true),
-                    length,
-                    ..element
-                })
-            }
+            ) => self.type_at(inner, depth + 1).map(ColumnType::array),
             (Sql::Custom(name, modifiers), Ok(of)) if vector::is_vector(&of) => {
                 match types::dimensions(vector::precision(&of), modifiers)? {
                     // A user's type of this name comes first.
@@ -197,11 +188,6 @@ impl Binder<'_> {
             .map(Some);
         }
         self.reads.borrow_mut().insert(relation.id);
-        let mut ty = relation.columns[0].ty.clone();
-        match &mut ty.domain {
-            Some(domain) => Arc::make_mut(domain).of.id = relation.id,
-            None => Arc::make_mut(ty.declared.get_or_insert_default()).id = Some(relation.id),
-        }
-        Ok(Some(ty))
+        Ok(relation.defined_type())
     }
 }

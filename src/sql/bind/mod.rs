@@ -33,7 +33,7 @@ pub use stored_names::DependencyNames;
 
 use crate::parse::TextPositions;
 use crate::statement::{BindContext, ParsedStatement};
-use arrow::datatypes::DataType;
+use eddyline_types::sql_types::UnmodifiedType;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -49,7 +49,7 @@ impl BindContext<'_> {
 pub struct Binder<'a> {
     pub parsed: &'a ParsedStatement,
     pub context: BindContext<'a>,
-    types: Vec<Option<DataType>>,
+    types: Vec<Option<UnmodifiedType>>,
     /// The query of a view: no parameters, no system tables; sources are allowed.
     for_view: bool,
     /// Relations that were looked up.
@@ -78,13 +78,15 @@ impl<'a> Binder<'a> {
     pub fn new(
         parsed: &'a ParsedStatement,
         context: &BindContext<'a>,
-        types: &[Option<DataType>],
+        types: &[Option<UnmodifiedType>],
         for_view: bool,
     ) -> Self {
+        // The OID that a client has given may not be that of a type here.
+        let defined = |of| context.catalog.column_type(of).ok().map(|ty| ty.unmodified());
         Binder {
             parsed,
             context: *context,
-            types: types.to_vec(),
+            types: types.iter().map(|of| of.as_ref().and_then(defined)).collect(),
             for_view,
             reads: RefCell::default(),
             is_explained: false.into(),

@@ -130,31 +130,41 @@ impl Binder<'_> {
         function
     }
 
-    /// Resolves a call to a user-defined function, if one matches.
-    pub(crate) fn called(
-        &self,
-        name: &ObjectName,
-        arguments: usize,
-    ) -> Result<Option<FunctionDef>> {
-        let Ok(qualified) = self.qualified(name) else { return Ok(None) };
-        let mut fitting = self
-            .functions(qualified.schema.as_deref(), &qualified.name)
-            .filter(|(_, f)| f.takes(arguments))
-            .filter(|(_, f)| qualified.schema.is_some() || !f.needs_schema);
-        let Some((relation, function)) = fitting.next() else { return Ok(None) };
-        let name = &qualified.name;
+    /// The user's functions that a call may mean. Only the first schema that has one counts, so
+    /// that no function in a later one captures the call.
+    pub(crate) fn overloads(&self, name: &ObjectName, arguments: usize) -> Vec<&Relation> {
+        let Ok(qualified) = self.qualified(name) else { return Vec::new() };
+        let (schema, name) = (qualified.schema.as_deref(), qualified.name.as_str());
+        let fitting = self
+            .functions(schema, name)
+            .filter(|(_, f)| f.takes(arguments) && (schema.is_some() || !f.needs_schema));
+        let relations = &self.context.catalog.relations;
+        let mut fitting: Vec<&Relation> =
+            fitting.filter_map(|(found, _)| relations.get(&found.id).map(AsRef::as_ref)).collect();
+        let Some(first) = fitting.first().copied() else { return fitting };
         let is_builtin = self.scalar_function(name).is_some()
             || registry::aggregate(name).is_some()
             || registry::window(name).is_some();
-        if qualified.schema.is_none() && is_builtin && !yields_to_users(name) {
-            return Ok(None);
+        if schema.is_none() && is_builtin && !yields_to_users(name) {
+            return Vec::new();
         }
+        fitting.retain(|found| found.schema_name == first.schema_name);
+        // A search path may name a schema twice.
+        fitting.sort_by_key(|found| found.id);
+        fitting.dedup_by_key(|found| found.id);
+        fitting
+    }
+
+    /// Checks the privileges for a call, and records the dependency.
+    pub(crate) fn callable(&self, relation: &Relation) -> Result<FunctionDef> {
+        let function = relation.function();
+        let function = function.ok_or_else(|| Error::internal("a function was expected"))?;
         self.check_privilege(
             Privilege::Usage,
             &PrivilegeObject::Schema(relation.schema_name.clone()),
         )?;
         self.check_privilege(Privilege::Execute, &PrivilegeObject::Relation(relation.id))?;
         self.reads.borrow_mut().insert(relation.id);
-        Ok(Some(self.resolvable(function, &relation.schema_name)))
+        Ok(self.resolvable(function, &relation.schema_name))
     }
 }

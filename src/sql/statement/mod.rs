@@ -36,6 +36,7 @@ use eddyline_protocol::plan::Expr;
 use eddyline_protocol::role::RoleOptions;
 use eddyline_protocol::{Catalog, ConnectorSpec, Relation};
 use eddyline_types::ObjectId;
+use eddyline_types::sql_types::UnmodifiedType;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -304,7 +305,7 @@ pub enum BoundStatement {
     /// Transaction control.
     Transaction(TransactionStatement),
     /// PREPARE name (types) AS statement; bound when executed.
-    Prepare { name: String, types: Vec<DataType>, statement: Box<ParsedStatement> },
+    Prepare { name: String, types: Vec<UnmodifiedType>, statement: Box<ParsedStatement> },
     /// EXECUTE name (values).
     Execute { name: String, values: Vec<ScalarValue> },
     /// DEALLOCATE name; `None`: all.

@@ -7,12 +7,14 @@
 mod declaration;
 mod interval_fields;
 mod pg_types;
+mod unmodified;
 
 pub use crate::numeric::{LEGACY_NUMERIC, NUMERIC};
 pub use crate::timetz::TIMETZ;
 pub use declaration::{FIRST_OID, SqlType, USER_ARRAY_OFFSET, UserType};
 pub use interval_fields::IntervalFields;
 pub use pg_types::*;
+pub use unmodified::{TypeIdentity, UnmodifiedType, with_any_scale};
 
 use crate::nested::{has_leaf, map_leaf_types};
 use crate::network::{CIDR, INET};
@@ -297,16 +299,6 @@ pub fn holds(wide: &DataType, narrow: &DataType) -> bool {
 /// `pg_type.oid` of the SQL type that an Arrow type stands for.
 pub fn oid(data_type: &DataType) -> u32 {
     SqlType::of(data_type).oid()
-}
-
-/// Among the declared types of parameters: `bpchar`, also as an element. Its values are sent as
-/// `Utf8`.
-pub const PADDED_TEXT: DataType = DataType::LargeUtf8;
-
-/// The type that the binder is given for a parameter's type OID.
-pub fn parameter_type(oid: u32) -> Option<DataType> {
-    let is_padded = oid == PG_BPCHAR.oid || oid == PG_BPCHAR.array_oid;
-    from_oid(oid).map(|of| if is_padded { with_elements(&of, PADDED_TEXT) } else { of })
 }
 
 /// An array type with other elements, or `element` itself for a type that is no array.

@@ -169,7 +169,7 @@ impl IntervalSum {
         Some(())
     }
 
-    /// `[+-]H+:MM[:SS[.fraction]]`, nanoseconds kept.
+    /// `[+-]H+:MM[:SS[.fraction]]`, rounded to microseconds.
     fn clock(&mut self, text: &str) -> Option<()> {
         let (negative, digits) = match text.split_at_checked(1)? {
             ("-", rest) => (true, rest),
@@ -198,7 +198,8 @@ impl IntervalSum {
         if parts.next().is_some() {
             return None;
         }
-        let nanos = ((hours * 60 + minutes) * 60 + seconds) * 1_000_000_000 + fraction;
+        let micros = (fraction as f64 / 1e3).round_ties_even() as i128;
+        let nanos = ((hours * 60 + minutes) * 60 + seconds) * 1_000_000_000 + micros * 1000;
         self.nanos += if negative { -nanos } else { nanos };
         Some(())
     }

@@ -7,7 +7,7 @@ use crate::statement::{BoundStatement, CopyOptions, DmlStatement, ParsedStatemen
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::datatypes::{DataType, Field, Schema};
 use eddyline_protocol::ColumnDef;
-use eddyline_types::sql_types::NUMERIC;
+use eddyline_types::sql_types::{NUMERIC, TypeIdentity, UnmodifiedType};
 use eddyline_types::{Error, Result};
 use std::sync::Arc;
 
@@ -68,14 +68,21 @@ pub fn bind_parameter_rows(
     let columns = Vec::from_iter(targets.iter().map(|target| &relation.columns[*target]));
     let parameters = Vec::from_iter((0..tree.rows * tree.width).map(|at| {
         let inferred = inferred[at % tree.width].clone();
-        (binder.types.get(at).cloned().flatten().unwrap_or_else(|| inferred.clone()), inferred)
+        let given = binder.types.get(at).and_then(Option::as_ref);
+        (given.map_or_else(|| inferred.clone(), |of| of.storage.clone()), inferred)
     }));
+    let is_own = |(given, column): (&Option<UnmodifiedType>, &&ColumnDef)| {
+        let own =
+            [TypeIdentity::Storage, column.ty.base_identity(), column.ty.unmodified().identity];
+        given.as_ref().is_none_or(|of| own.contains(&of.identity))
+    };
     let is_number = |of: &DataType| of.is_numeric() || *of == NUMERIC;
     let converts = |from: &DataType, to: &DataType| from == to || is_number(from) && is_number(to);
     let is_plain = |(column, inferred): (&&ColumnDef, &DataType)| {
         converts(inferred, &column.ty.data_type) && column.ty.interval_fields().is_none()
     };
     if binder.types.len() > parameters.len()
+        || !binder.types.iter().zip(columns.iter().cycle()).all(is_own)
         || !columns.iter().zip(inferred).all(is_plain)
         || !parameters.iter().all(|(given, inferred)| converts(given, inferred))
     {
@@ -108,7 +115,7 @@ fn planned(binder: &Binder<'_>, tree: &BulkInsertTree, row: usize) -> Result<Bou
 fn bind_planned(
     binder: &Binder<'_>,
     parsed: &ParsedStatement,
-    types: &[Option<DataType>],
+    types: &[Option<UnmodifiedType>],
 ) -> Result<BoundStatement> {
     let StatementTree::Sql(insert) = &parsed.tree else {
         return Err(Error::internal("an INSERT was expected"));

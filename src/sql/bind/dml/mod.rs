@@ -35,6 +35,7 @@ use datafusion::logical_expr::{Expr, LogicalPlan};
 use eddyline_expr::bound::{BoundQuery, StepSource};
 use eddyline_expr::encode::column_name;
 use eddyline_protocol::Relation;
+use eddyline_types::sql_types::UnmodifiedType;
 use eddyline_types::{Error, ObjectId, Result};
 use sqlparser::ast::{Query, SetExpr, SetOperator, SetQuantifier, Statement};
 use std::sync::Arc;
@@ -163,7 +164,7 @@ pub fn bind_modifying(binder: &Binder<'_>, statement: &Statement) -> Result<Boun
         }
         other => (None, other),
     };
-    let ((steps, counted_from, result), parameters) = binder.infer(|binder| {
+    let ((steps, counted_from, result), types) = binder.infer(|binder| {
         binder.steps = Some(Vec::new());
         binder.nesting = usize::from(!matches!(main, Statement::Query(_)));
         binder.with(with)?;
@@ -176,6 +177,7 @@ pub fn bind_modifying(binder: &Binder<'_>, statement: &Statement) -> Result<Boun
         let result = result.map(|rows| binder.result(rows)).transpose()?;
         Ok((binder.steps.take().unwrap_or_default(), before, result))
     })?;
+    let parameters = UnmodifiedType::storage_of(&types);
     let finish = |step: PendingStep| match step {
         PendingStep::Modify(change) => {
             change.finish(binder, &parameters).map(|dml| CompoundStep::Modify(Box::new(dml)))
@@ -194,7 +196,7 @@ pub fn bind_modifying(binder: &Binder<'_>, statement: &Statement) -> Result<Boun
         }
     };
     let mut steps = steps.into_iter().map(finish).collect::<Result<Vec<_>>>()?;
-    let locking = super::query::locked_rows(binder, &parameters)?;
+    let locking = super::query::locked_rows(binder, &types)?;
     let is_simple = steps.len() == 1 && result.is_none();
     if let Some(CompoundStep::Modify(dml)) =
         steps.pop_if(|step| is_simple && matches!(step, CompoundStep::Modify(_)))

@@ -107,7 +107,7 @@ impl QueryBinder<'_> {
         self.enter(input, "RETURNING");
         let items = self.select_list(list)?;
         self.leave();
-        Ok(items)
+        Ok(items.into_iter().map(|(name, value)| (name, value.with_own_padding())).collect())
     }
 
     /// Makes the next step return whole rows, and a scan of the table read those.

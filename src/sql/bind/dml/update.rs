@@ -255,15 +255,12 @@ impl QueryBinder<'_> {
                         format!("multiple assignments to same column \"{}\"", column.name),
                     ));
                 }
-                let value =
-                    if part.is_empty() { self.in_interval_fields(value, column)? } else { value };
                 let whole = TypedExpr::new(new[&position].clone(), column.ty.data_type.clone());
-                new.insert(
-                    position,
-                    self.with_part(whole, part, value, &column.name)
-                        .map_err(|e| self.locate(e, name))?
-                        .expr,
-                );
+                let value = match part.is_empty() {
+                    true => self.assign(value, column),
+                    false => self.with_part(whole, part, value, &column.name),
+                };
+                new.insert(position, value.map_err(|e| self.locate(e, name))?.expr);
             }
         }
         add_generated(self.binder, relation, &mut new)?;

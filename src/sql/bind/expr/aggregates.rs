@@ -2,7 +2,7 @@
 //! `sum`, `min` and `max` incrementally, so whatever can be is expressed in those. The same
 //! expansion serves groups and window frames.
 
-use super::calls::{CallSyntax, as_fields, fields_of, types_of};
+use super::calls::{CallSyntax, as_fields, fields_of, types_of, with_one_nan};
 use super::coercion::folded;
 use super::containers::row_of;
 use super::frames::BoundWindow;
@@ -158,7 +158,12 @@ impl QueryBinder<'_> {
                 "in an aggregate with DISTINCT, ORDER BY expressions must appear in argument list";
             return Err(Error::user(SqlState::INVALID_COLUMN_REFERENCE, message));
         }
-        if !name.ends_with("_agg") && !name.ends_with("_value") {
+        if matches!(name, "min_by" | "max_by") {
+            // ORDER BY breaks ties. Only the names of RisingWave and DuckDB skip NULL values.
+            if let Some(value) = args.first().filter(|_| name != written) {
+                input = input.filtered(self.typed(value.clone())?.expr.is_not_null());
+            }
+        } else if !name.ends_with("_agg") && !name.ends_with("_value") {
             input.order.clear();
         } else if input.order.is_empty() && !input.distinct && input.window.is_none() {
             input.order = self.rely_on(&self.levels[input.depth].order.clone());
@@ -271,7 +276,8 @@ impl QueryBinder<'_> {
             ("string_agg", [_, _]) => self.concatenated(args.remove(0), args.remove(0), input),
             ("max_by" | "min_by", [_, _]) if input.window.is_none() => {
                 let key = order_key(self.typed(args.remove(1))?)?;
-                let order = vec![key.clone().sort(name == "min_by", false)];
+                let order =
+                    [&[key.clone().sort(name == "min_by", false)], &input.order[..]].concat();
                 self.aggregate_of(
                     "first_value",
                     args,
@@ -350,7 +356,8 @@ impl QueryBinder<'_> {
                 self.hoist(input.depth, CallKind::Aggregate, name, call, ty)?
             }
         };
-        self.in_sql_type(value)
+        let is_input = matches!(name, "min" | "max" | "first_value" | "last_value" | "nth_value");
+        self.in_sql_type(if is_input { value } else { with_one_nan(value) })
     }
 
     fn grouping(&mut self, keys: Vec<TypedExpr>, input: &AggregateInput) -> Result<TypedExpr> {
@@ -540,7 +547,7 @@ impl QueryBinder<'_> {
         }
         // The batch engine returns 0 for any single value; it is NaN for one that is not finite.
         let zero = self.primitive("max", args, input)?.expr * lit(0f64);
-        Ok(TypedExpr::new(result.expr + zero, result.ty))
+        Ok(with_one_nan(TypedExpr::new(result.expr + zero, result.ty)))
     }
 
     /// The values in one array. Distinct ones are sorted, as in PostgreSQL.

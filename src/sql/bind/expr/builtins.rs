@@ -2,6 +2,7 @@
 //! calls, and what depends on the time zone.
 
 use super::coercion::folded;
+use super::comparisons::is_compared_as_char;
 use super::json_type;
 use super::value::internal;
 use super::{TypeDetail, TypedExpr, null, pack, unpack, when};
@@ -219,6 +220,18 @@ impl QueryBinder<'_> {
 
     fn null_if(&mut self, value: TypedExpr, other: TypedExpr) -> Result<TypedExpr> {
         let equal = self.operator("=", value.clone(), other.clone())?;
+        let sides = [&value, &other];
+        if sides.iter().any(|side| matches!(side.flavor, TypeDetail::Char(_))) {
+            let is_char = |side: &TypedExpr| {
+                matches!(side.flavor, TypeDetail::Char(_)) || is_compared_as_char(side)
+            };
+            let stays_char = sides.into_iter().all(is_char);
+            let value = if stays_char { self.padded(value)? } else { value };
+            let text = Some(self.convert(value, &DataType::Utf8)?.expr);
+            let text =
+                TypedExpr::new(when(equal.expr, null(&DataType::Utf8)?, text), DataType::Utf8);
+            return Ok(if stays_char { text.without_own_padding() } else { text });
+        }
         let both = self.unify("NULLIF", vec![value.clone(), other])?;
         // The first argument keeps its type unless the comparison converts it.
         let is_kept = (value.ty.is_integer() && both[0].ty.is_integer())

@@ -7,14 +7,14 @@ use crate::bind::query::{QueryBinder, refuse, unsupported};
 use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::error::DataFusionError;
 use datafusion::logical_expr::type_coercion::functions::fields_with_udf;
-use datafusion::logical_expr::{Expr, ReturnFieldArgs, ScalarUDF, cast};
+use datafusion::logical_expr::{Expr, ReturnFieldArgs, ScalarUDF, cast, lit};
 use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::functions::resolve::unknown;
 use eddyline_expr::functions::types::ArgType;
 use eddyline_expr::let_binding::{must_not_be_copied, without_copies};
+use eddyline_expr::operators::Arithmetic;
 use eddyline_expr::{functions, registry};
-use eddyline_types::nested::map_leaf_types;
-use eddyline_types::sql_types::{NUMERIC, is_json, legacy_storage};
+use eddyline_types::sql_types::{is_json, legacy_storage, with_any_scale};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{
     self, Expr as Sql, FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArguments,
@@ -244,10 +244,19 @@ pub(super) fn as_fields(args: Vec<TypedExpr>, fields: &[FieldRef]) -> Vec<Expr> 
     args.into_iter().zip(fields).map(one).collect()
 }
 
-/// A type whose numbers have no declared scale.
-pub(super) fn with_any_scale(of: &DataType) -> DataType {
-    map_leaf_types(of, &|leaf| if leaf.is_decimal() { NUMERIC } else { leaf.clone() })
+/// A float that DataFusion has computed, as it compares. Its NaN may have a sign, and would then
+/// sort first. Our own addition gives the one NaN, and no negative zero.
+pub(super) fn with_one_nan(value: TypedExpr) -> TypedExpr {
+    let zero = match value.ty {
+        DataType::Float64 => lit(0f64),
+        DataType::Float32 => lit(0f32),
+        _ => return value,
+    };
+    TypedExpr { expr: Arithmetic::Add.call(value.expr, zero), ..value }
 }
+
+/// An argument with its name, if the call gives one.
+pub(super) type WrittenArgument = (Option<String>, TypedExpr);
 
 impl QueryBinder<'_> {
     pub(super) fn function_call(&mut self, call: &ast::Function) -> Result<TypedExpr> {
@@ -261,13 +270,12 @@ impl QueryBinder<'_> {
             _ => {}
         }
         let syntax = CallSyntax::of(call)?;
-        if let Some(function) = self.binder.called(&call.name, syntax.args.len())? {
+        let references = self.level().references.len();
+        if let Some((function, args)) = self.user_call(&call.name, syntax.args)? {
             if let Some(routine) = eddyline_protocol::function::Routine::of(&function) {
-                return self.procedural_call(routine, &syntax);
+                return self.procedural_call(routine, args, &syntax, references);
             }
-            return syntax
-                .check_scalar(name)
-                .and_then(|()| self.function_value(&function, syntax.args));
+            return syntax.check_scalar(name).and_then(|()| self.function_value(&function, args));
         }
         if let [
             fixed @ ..,
@@ -293,7 +301,6 @@ impl QueryBinder<'_> {
             return syntax.check_scalar(name).and_then(|()| self.call(name, args));
         }
         let is_positional = syntax.args.iter().all(|arg| matches!(arg, FunctionArg::Unnamed(_)));
-        let references = self.level().references.len();
         let args = self.arguments(
             name,
             syntax.args,
@@ -341,24 +348,40 @@ impl QueryBinder<'_> {
         }
     }
 
-    /// Binds arguments and puts them in the order of `parameters`, which are names with optional
-    /// defaults.
-    pub(super) fn arguments(
+    pub(super) fn written_arguments(
+        &mut self,
+        args: &[FunctionArg],
+    ) -> Result<Vec<WrittenArgument>> {
+        let bind = |arg| argument(arg).and_then(|(name, value)| Ok((name, self.expr(&value)?)));
+        args.iter().map(bind).collect()
+    }
+
+    fn arguments(
         &mut self,
         function: &str,
         args: &[FunctionArg],
         parameters: &[(&str, Option<&str>)],
     ) -> Result<Vec<TypedExpr>> {
-        let mut values: Vec<Option<TypedExpr>> = vec![None; args.len().max(parameters.len())];
-        for (position, arg) in args.iter().enumerate() {
-            let (name, written) = argument(arg)?;
+        let written = self.written_arguments(args)?;
+        self.placed_arguments(function, written, parameters)
+    }
+
+    /// Puts arguments in the order of `parameters`, which are names with optional defaults.
+    pub(super) fn placed_arguments(
+        &mut self,
+        function: &str,
+        written: Vec<WrittenArgument>,
+        parameters: &[(&str, Option<&str>)],
+    ) -> Result<Vec<TypedExpr>> {
+        let mut values: Vec<Option<TypedExpr>> = vec![None; written.len().max(parameters.len())];
+        for (position, (name, value)) in written.into_iter().enumerate() {
             let find = |name: String| {
                 parameters
                     .iter()
                     .position(|(known, _)| *known == name)
                     .ok_or_else(|| no_such_parameter(function, &name))
             };
-            if values[name.map_or(Ok(position), find)?].replace(self.expr(&written)?).is_some() {
+            if values[name.map_or(Ok(position), find)?].replace(value).is_some() {
                 return Err(Error::user(
                     SqlState::SYNTAX_ERROR,
                     format!("an argument of {function} is given more than once"),
@@ -553,7 +576,8 @@ impl QueryBinder<'_> {
         let result = function
             .return_field_from_args(ReturnFieldArgs { arg_fields, scalar_arguments })
             .map_err(mismatch)?;
-        self.in_sql_type(TypedExpr::new(function.call(args), result.data_type().clone()))
+        let value = TypedExpr::new(function.call(args), result.data_type().clone());
+        self.in_sql_type(if name.starts_with("eddy_") { value } else { with_one_nan(value) })
     }
 
     /// DataFusion's functions return unsigned counts, nanoseconds and other kinds of strings.

@@ -3,11 +3,11 @@
 
 use super::containers::{field_values, row_of};
 use super::domains::{checked_fields, in_domain};
-use super::literals::{bits, parameter, parameter_index};
+use super::literals::bits;
 use super::value::internal;
 use super::{TypeDetail, TypedExpr, constant, enums, null, when};
 use crate::bind::names::path;
-use crate::bind::query::{QueryBinder, unsupported};
+use crate::bind::query::{QueryBinder, refuse, unsupported};
 use crate::bind::types;
 use arrow::array::AsArray;
 use arrow::datatypes::DataType;
@@ -21,9 +21,9 @@ use eddyline_expr::{casts, pg_types};
 use eddyline_protocol::ColumnDef;
 use eddyline_types::nested::map_leaf_types;
 use eddyline_types::numeric::Numeric;
-use eddyline_types::sql_types::TIMETZ;
 use eddyline_types::sql_types::is_composite;
 use eddyline_types::sql_types::is_text;
+use eddyline_types::sql_types::{TIMETZ, TypeIdentity, UnmodifiedType};
 use eddyline_types::text_style::{self, TextStyle};
 use eddyline_types::time_zone::labelled;
 use eddyline_types::value_parse::{has_bounds, parse_column};
@@ -63,7 +63,7 @@ fn plain_cast(value: TypedExpr, to: &DataType) -> Result<TypedExpr> {
 }
 
 /// The type of an array's innermost elements.
-pub(in crate::bind) fn leaf(ty: &DataType) -> &DataType {
+pub(super) fn leaf(ty: &DataType) -> &DataType {
     if let DataType::List(element) = ty { leaf(element.data_type()) } else { ty }
 }
 
@@ -81,26 +81,13 @@ pub(super) fn type_beside(value: &TypedExpr, other: &DataType) -> DataType {
 }
 
 impl QueryBinder<'_> {
-    /// An untyped value becomes text.
-    pub fn typed(&mut self, value: TypedExpr) -> Result<TypedExpr> {
-        match &value.expr {
-            _ if !value.is_untyped() => Ok(value),
-            Expr::Placeholder(untyped) => {
-                self.inference.guessed.push(parameter_index(&untyped.id)?);
-                Ok(parameter(&untyped.id, Some(DataType::Utf8)))
-            }
-            _ => self.convert(value, &DataType::Utf8),
-        }
-    }
-
     /// Converts by any cast that exists. Callers decide whether their context allows it.
     pub fn convert(&mut self, value: TypedExpr, to: &DataType) -> Result<TypedExpr> {
         let value = match &value.expr {
             _ if value.ty == *to => return Ok(value),
-            Expr::Placeholder(untyped) if value.is_untyped() => {
-                let known = self.inference.parameters[parameter_index(&untyped.id)?]
-                    .get_or_insert_with(|| to.clone());
-                parameter(&untyped.id, Some(known.clone()))
+            Expr::Placeholder(_) if value.is_untyped() => {
+                let typed = self.parameter_as(value, to, TypeIdentity::Storage)?;
+                return self.convert(typed, to);
             }
             _ if value.is_untyped() && value.is_null() => {
                 return Ok(TypedExpr::new(null(to)?, to.clone()));
@@ -263,6 +250,12 @@ impl QueryBinder<'_> {
             return Err(Error::user(SqlState::DATATYPE_MISMATCH, message)
                 .with_hint("You will need to rewrite or cast the expression."));
         }
+        let value = match column.ty.interval_fields() {
+            Some(_) => value,
+            None => self.parameter_of_type(value, &column.ty)?,
+        };
+        let keeps_padding = column.ty.sql_type() == SqlType::Char(None);
+        let value = if keeps_padding { self.padded(value)? } else { value };
         let value = self
             .without_lost_padding(value, &column.ty.sql_type())
             .and_then(|value| self.in_interval_fields(value, column))
@@ -397,6 +390,47 @@ impl QueryBinder<'_> {
             _ => None,
         };
         let column = self.binder.declared_type("", to)?;
+        self.cast_to_declared(value, column, precision)
+    }
+
+    /// An argument or result of a function, in the type of its signature.
+    pub(super) fn passed_as(&mut self, value: TypedExpr, of: &UnmodifiedType) -> Result<TypedExpr> {
+        let column = ColumnDef::of_type("", self.binder.context.catalog.column_type(of)?);
+        let value = self.without_lost_padding(value, &column.ty.sql_type())?;
+        if of.identity != TypeIdentity::Storage {
+            let value = self.parameter_of_type(value, &column.ty)?;
+            let value = self.within_length(TypedExpr { domain: None, ..value }, &column)?;
+            let value = self.cast_to_declared(value, column, None)?;
+            let is_chars = of.identity == TypeIdentity::Char && value.element_type().is_some();
+            return Ok(
+                value.with_detail(is_chars.then_some(TypeDetail::Scalar(SqlType::Char(None))))
+            );
+        }
+        let value = self.convert(value, &of.storage)?;
+        let is_row = matches!(leaf(&value.ty), DataType::Struct(_));
+        Ok(if is_row { value } else { TypedExpr::new(value.expr, value.ty) })
+    }
+
+    /// Fails for a text that is too long for a column, as input does. A cast would cut it.
+    pub(super) fn within_length(
+        &mut self,
+        value: TypedExpr,
+        column: &ColumnDef,
+    ) -> Result<TypedExpr> {
+        let Some(length) = column.ty.length else { return Ok(value) };
+        let is_too_early = self.binder.for_view && self.binder.context.catalog.is_upgrading();
+        refuse(&[(is_too_early, "a check of length in a view during a rolling upgrade")])?;
+        let value = self.convert(value, &column.ty.data_type)?;
+        let args = vec![value.expr, lit(length.chars as i32), lit(length.type_name())];
+        Ok(TypedExpr { expr: internal("eddy_within_length", args), ..value })
+    }
+
+    fn cast_to_declared(
+        &mut self,
+        value: TypedExpr,
+        column: ColumnDef,
+        precision: Option<u64>,
+    ) -> Result<TypedExpr> {
         let Some(domain) = column.ty.domain.clone() else {
             return self
                 .cast_to_column(value, column, precision)
@@ -421,6 +455,7 @@ impl QueryBinder<'_> {
         column: ColumnDef,
         precision: Option<u64>,
     ) -> Result<TypedExpr> {
+        let value = self.parameter_of_type(value, &column.ty)?;
         if column.ty.sql_type() == SqlType::Char(None) {
             return self
                 .padded(value)

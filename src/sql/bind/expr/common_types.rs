@@ -11,7 +11,7 @@ use eddyline_expr::operators::types::{common_type, comparison_type};
 use eddyline_expr::pg_types::NUMERIC;
 use eddyline_expr::{casts, ordering, pg_types};
 use eddyline_types::numeric::NumberType;
-use eddyline_types::sql_types::is_text;
+use eddyline_types::sql_types::{TypeIdentity, is_text};
 use eddyline_types::{Error, Result, SqlState, SqlType};
 
 impl QueryBinder<'_> {
@@ -77,6 +77,12 @@ impl QueryBinder<'_> {
         values: Vec<TypedExpr>,
         to: &DataType,
     ) -> Result<Vec<TypedExpr>> {
+        let identity = shared_flavor(&values).identity();
+        let typed = |value| match identity {
+            TypeIdentity::Storage => Ok(value),
+            _ => self.parameter_as(value, to, identity),
+        };
+        let values = values.into_iter().map(typed).collect::<Result<Vec<_>>>()?;
         let flavor = shared_flavor(&values);
         if to.is_null() && values.iter().any(|value| value.text().is_some()) {
             let id = |value: &TypedExpr| {
@@ -113,7 +119,7 @@ impl QueryBinder<'_> {
 
     /// The rule for UNION, CASE, ARRAY, VALUES, COALESCE, GREATEST and LEAST.
     pub fn unify(&mut self, construct: &str, values: Vec<TypedExpr>) -> Result<Vec<TypedExpr>> {
-        let values = self.with_fields_unified(construct, values)?;
+        let values = with_first_string_type(self.with_fields_unified(construct, values)?);
         let to = self.common_type(&values).map_err(|(left, right)| {
             let message = format!(
                 "{construct} types {} and {} cannot be matched",
@@ -183,6 +189,21 @@ impl QueryBinder<'_> {
         }
         Ok(values)
     }
+}
+
+/// Strings take the type of the first one. If that is `char(n)`, the spaces of all become padding.
+fn with_first_string_type(values: Vec<TypedExpr>) -> Vec<TypedExpr> {
+    let first = values.iter().find(|value| !value.is_untyped());
+    if !first.is_some_and(|value| matches!(value.flavor, TypeDetail::Char(_))) {
+        return values;
+    }
+    let as_char = |value: TypedExpr| match value.flavor {
+        TypeDetail::Plain | TypeDetail::Scalar(_) if value.ty == DataType::Utf8 => {
+            value.without_own_padding()
+        }
+        _ => value,
+    };
+    values.into_iter().map(as_char).collect()
 }
 
 /// The flavor that all typed values share.

@@ -1,14 +1,12 @@
 //! Comparisons of scalars and rows: operators, IN, BETWEEN, ANY and ALL over arrays, null tests.
 
-use super::{TypeDetail, TypedExpr, enums, equality_key, order_key};
+use super::{TypeDetail, TypedExpr, enums, equality_key, internal, null, order_key};
 use crate::bind::query::QueryBinder;
 use arrow::datatypes::DataType;
 use datafusion::logical_expr::{Expr, Operator, binary_expr, lit};
-use eddyline_expr::casts;
-use eddyline_expr::errors::from_datafusion;
 use eddyline_expr::let_binding::{self, is_large, must_not_be_copied};
 use eddyline_expr::operators::no_operator;
-use eddyline_expr::ordering::without_canonical;
+use eddyline_expr::ordering::{self, without_canonical};
 use eddyline_expr::pg_types::NUMERIC;
 use eddyline_types::numeric::NumberType;
 use eddyline_types::sql_types::is_composite;
@@ -53,7 +51,7 @@ fn or_equal(op: Operator) -> Option<Operator> {
 }
 
 /// Whether a value's trailing spaces are insignificant beside `char(n)`. Those of `text` count.
-fn is_compared_as_char(value: &TypedExpr) -> bool {
+pub(super) fn is_compared_as_char(value: &TypedExpr) -> bool {
     value.is_untyped()
         || matches!(value.flavor, TypeDetail::Scalar(SqlType::Varchar(_) | SqlType::Char(_)))
 }
@@ -120,7 +118,7 @@ impl QueryBinder<'_> {
             .zip(or_equal(op))
             .filter(|_| matches!(without_canonical(&right), Expr::Placeholder(_)))
             .map(|(column, op)| {
-                let rounded = casts::or_null(right.clone(), &column.ty).map_err(from_datafusion)?;
+                let rounded = internal(ordering::KEY_BOUND, vec![null(&column.ty)?, right.clone()]);
                 Ok::<_, Error>(binary_expr(column.expr, op, rounded.clone()).or(rounded.is_null()))
             });
         Ok(range.transpose()?.into_iter().fold(binary_expr(left, op, right), Expr::and))
@@ -257,6 +255,7 @@ impl QueryBinder<'_> {
         if array.is_untyped() {
             let element = if left.ty.is_decimal() { NUMERIC } else { self.typed(left.clone())?.ty };
             let to = super::coercion::with_dimensions_of(&array, DataType::new_list(element, true));
+            array = self.parameter_as(array, &to, left.flavor.identity())?;
             array = self.convert(array, &to)?;
         }
         if is_trimmed && array.element_type().is_some() || array.is_char_array() {
@@ -292,6 +291,7 @@ impl QueryBinder<'_> {
             is_text(to) || eddyline_types::network::is_network(to) || comparison(symbol).is_some()
         });
         let to = to.ok_or_else(|| no_operator(&left.ty, symbol, element))?;
+        let left = self.parameter_as(left, &to, array.flavor.identity())?;
         let declared = left.declared().or(array.declared());
         let mut operand = |value: TypedExpr, to: &DataType| {
             let value = self.convert(value, to)?.declared_as(declared.clone());
@@ -302,7 +302,7 @@ impl QueryBinder<'_> {
             TypedExpr::literal(symbol),
             operand(array, &DataType::new_list(to, true))?,
         ];
-        Ok(TypedExpr::boolean(super::value::internal(
+        Ok(TypedExpr::boolean(internal(
             if all { "eddy_all" } else { "eddy_any" },
             args.into_iter().map(|arg| arg.expr).collect(),
         )))

@@ -107,14 +107,17 @@ impl QueryBinder<'_> {
         field_values(&row)
     }
 
-    /// A field of a JSON object as a value of a type.
-    pub fn json_field(
-        &mut self,
-        object: TypedExpr,
-        name: &str,
-        to: &DataType,
-    ) -> Result<TypedExpr> {
-        let key = vec![object, TypedExpr::literal(name)];
+    /// A field of a JSON object as the input of a column of its name.
+    pub fn json_field(&mut self, object: TypedExpr, column: &ColumnDef) -> Result<TypedExpr> {
+        let value = self.json_member(object, column)?;
+        let value = self.within_length(value, column)?;
+        let is_fitted = matches!(value.ty, DataType::Struct(_));
+        if is_fitted { Ok(value) } else { self.as_stored(value, column) }
+    }
+
+    fn json_member(&mut self, object: TypedExpr, column: &ColumnDef) -> Result<TypedExpr> {
+        let to = &column.ty.data_type;
+        let key = vec![object, TypedExpr::literal(column.name.as_str())];
         if !is_json(to) && !to.is_nested() || is_scalar_struct(to) {
             return self.call("->>", key).and_then(|text| self.convert(text, to));
         }
@@ -122,7 +125,9 @@ impl QueryBinder<'_> {
             .call("->", key)
             .and_then(|json| self.call("nullif", vec![json, TypedExpr::untyped(Some("null"))]))?;
         let value = match to {
-            DataType::Struct(_) => self.populated(TypedExpr::new(null(to)?, to.clone()), json)?,
+            DataType::Struct(_) => {
+                self.populated(TypedExpr::of_type(null(to)?, &column.ty), json)?
+            }
             DataType::List(element) if is_json(element.data_type()) => {
                 self.call("eddy_jsonb_array_elements", vec![json])?
             }
@@ -139,10 +144,13 @@ impl QueryBinder<'_> {
     pub(super) fn populated(&mut self, base: TypedExpr, json: TypedExpr) -> Result<TypedExpr> {
         let base = base.into_whole();
         let mut fields = field_values(&base)?;
-        for (name, value) in &mut fields {
-            let given = super::enums::checked(
-                self.json_field(json.clone(), name, &value.ty)?.declared_as(value.declared()),
-            )?;
+        let declared = base.declared();
+        for (at, (name, value)) in fields.iter_mut().enumerate() {
+            let own = declared.as_ref().and_then(|row| row.fields.get(at));
+            let ty = own.map_or_else(|| value.definition("").ty, |field| field.ty.clone());
+            let column = ColumnDef::of_type(name.as_str(), ty.stored_as(value.ty.clone()));
+            let given = self.json_field(json.clone(), &column)?;
+            let given = super::enums::checked(given.declared_as(value.declared()))?;
             let is_given = self.call("?", vec![json.clone(), TypedExpr::literal(name.as_str())])?;
             value.expr = super::when(is_given.expr, given.expr, Some(value.expr.clone()));
         }
@@ -173,12 +181,15 @@ impl QueryBinder<'_> {
         if elements.is_empty() {
             return Ok(TypedExpr::untyped(Some("{}")));
         }
+        let has_char = elements.iter().any(|one| matches!(one.flavor, TypeDetail::Char(_)));
+        let written = if has_char { elements.clone() } else { Vec::new() };
         let mut elements = self.unify("ARRAY", elements)?;
         if matches!(elements[0].flavor, TypeDetail::Char(0)) {
-            let flavor = TypeDetail::Scalar(SqlType::Char(None));
-            let padded =
-                |one: TypedExpr| TypedExpr { flavor: flavor.clone(), ..one.with_own_padding() };
-            elements = elements.into_iter().map(padded).collect();
+            let padded = |one: TypedExpr| {
+                let one = self.padded(one).and_then(|one| self.convert(one, &DataType::Utf8))?;
+                Ok(TypedExpr { flavor: TypeDetail::Scalar(SqlType::Char(None)), ..one })
+            };
+            elements = written.into_iter().map(padded).collect::<Result<_>>()?;
         }
         let (ty, detail) =
             (DataType::new_list(elements[0].ty.clone(), true), elements[0].modified_detail());

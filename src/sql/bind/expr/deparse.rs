@@ -262,8 +262,8 @@ impl Deparser<'_, '_> {
                     || name == "format"
                     || name.contains("_build_")
                     || name.starts_with("num_n");
-                let types = match self.binder.binder.called(&call.name, args.len()).ok()? {
-                    Some(_) if !args.is_empty() => return None,
+                let types = match self.binder.binder.overloads(&call.name, args.len())[..] {
+                    [_, ..] if !args.is_empty() => return None,
                     _ => self.parameters(&name, &values),
                 };
                 let arg = |((arg, value), to): ((&Sql, &TypedExpr), &SqlType)| match takes_any {

@@ -9,7 +9,7 @@ pub use conditions::{ModelCalls, replace_calls};
 pub(crate) use subqueries::lift_calls;
 
 use super::calls::types_of;
-use super::literals::parameter;
+use super::parameters::parameter;
 use super::value::{internal, null};
 use super::{TypedExpr, constant};
 use crate::bind::connections::{check_caps, with_connection};

@@ -1,6 +1,6 @@
 //! Built-in functions that are aliases of other functions or expand to short expressions.
 
-use super::{TypedExpr, when};
+use super::{TypedExpr, enums, when};
 use crate::bind::query::QueryBinder;
 use arrow::datatypes::DataType;
 use datafusion::logical_expr::Expr;
@@ -106,6 +106,20 @@ impl QueryBinder<'_> {
                         })?
                     }
                     None => return Ok(None),
+                }
+            }
+            ("array_join", [_, _] | [_, _, _]) => self.call("array_to_string", take(args))?,
+            ("array_sort", [array]) if array.element_type().is_some() => {
+                let (labels, detail) = (array.enum_type(), array.member_detail());
+                let array = args.remove(0);
+                let array = if labels.is_some() { enums::ranked(array)? } else { array };
+                // Not descending, with NULL last, and with duplicates.
+                let flags = [false; 3].map(TypedExpr::literal);
+                let sorted =
+                    self.call("eddy_sorted", [array].into_iter().chain(flags).collect())?;
+                match labels {
+                    Some(of) => enums::labelled(sorted, of)?,
+                    None => sorted.with_detail(detail),
                 }
             }
             ("timeofday", []) => {

@@ -1,21 +1,13 @@
 //! Literals and parameters.
 
-use super::{TypeDetail, TypedExpr, leaf};
+use super::TypedExpr;
 use crate::bind::query::{QueryBinder, unsupported};
-use arrow::datatypes::{DataType, Field};
-use datafusion::logical_expr::Expr;
-use datafusion::logical_expr::expr::Placeholder;
 use datafusion::scalar::ScalarValue;
 use eddyline_expr::functions::types::ArgType;
 use eddyline_expr::operators::types::literal_type;
+use eddyline_types::Result;
 use eddyline_types::numeric::{NumberType, Numeric};
-use eddyline_types::sql_types::PADDED_TEXT;
-use eddyline_types::{Error, Result, SqlState, SqlType};
 use sqlparser::ast::{self, DateTimeField, Value};
-use std::sync::Arc;
-
-/// The protocol counts parameters in 16 bits.
-const MAX_PARAMETERS: usize = 65535;
 
 /// The digits of `B'101'` and `X'1F'`. Bit strings are text here.
 pub(super) fn bits(value: &Value) -> Option<String> {
@@ -27,26 +19,6 @@ pub(super) fn bits(value: &Value) -> Option<String> {
             .collect(),
         _ => None,
     }
-}
-
-pub(super) fn parameter_index(id: &str) -> Result<usize> {
-    let number = id
-        .strip_prefix('$')
-        .and_then(|number| number.parse::<usize>().ok())
-        .filter(|n| (1..=MAX_PARAMETERS).contains(n));
-    number.map(|number| number - 1).ok_or_else(|| no_parameter(id))
-}
-
-fn no_parameter(id: &str) -> Error {
-    Error::user(SqlState::UNDEFINED_PARAMETER, format!("there is no parameter {id}"))
-}
-
-pub(super) fn parameter(id: &str, ty: Option<DataType>) -> TypedExpr {
-    let field = ty.clone().map(|ty| Arc::new(Field::new("", ty, true)));
-    TypedExpr::new(
-        Expr::Placeholder(Placeholder::new_with_field(id.to_owned(), field)),
-        ty.unwrap_or(DataType::Null),
-    )
 }
 
 /// The text of an interval with the units that its qualifier implies.
@@ -81,20 +53,7 @@ impl QueryBinder<'_> {
             | Value::DollarQuotedString(ast::DollarQuotedString { value: text, tag: _ }) => {
                 TypedExpr::untyped(Some(text))
             }
-            Value::Placeholder(id) => {
-                let index = parameter_index(id)?;
-                if let Some(function) = &self.function {
-                    let (depth, argument) =
-                        function.numbered(index).ok_or_else(|| no_parameter(id))?;
-                    return self.imported(depth, argument);
-                }
-                let known = &mut self.inference.parameters;
-                known.resize(known.len().max(index + 1), None);
-                let value = parameter(&format!("${}", index + 1), known[index].clone());
-                let declared = self.binder.types.get(index).and_then(Option::as_ref);
-                let is_padded = declared.is_some_and(|of| *leaf(of) == PADDED_TEXT);
-                value.with_detail(is_padded.then_some(TypeDetail::Scalar(SqlType::Char(None))))
-            }
+            Value::Placeholder(id) => self.placeholder(id)?,
             other => TypedExpr::untyped(Some(
                 &bits(other).ok_or_else(|| unsupported(format!("the literal {other}")))?,
             )),

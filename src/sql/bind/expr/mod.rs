@@ -20,6 +20,8 @@ mod literals;
 mod maps;
 mod operators;
 mod ordered_sets;
+mod overloads;
+mod parameters;
 mod procedural;
 mod set_functions;
 pub mod short_circuits;
@@ -32,7 +34,6 @@ mod windows;
 
 pub(super) use aggregates::aggregate_call;
 pub(super) use calls::{call_syntax, plain_arguments};
-pub(super) use coercion::leaf;
 pub(super) use enums::order_key;
 pub use enums::ranked_type;
 pub(super) use sql_functions::FunctionFrame;
@@ -317,9 +318,12 @@ impl QueryBinder<'_> {
             .pop_if(|_| operand.is_some())
             .or_else(|| tests.iter().any(has_nested_cases).then(|| lit(true)))
             .map(Box::new);
-        let results = self.exprs(branches.iter().map(|branch| &branch.result).chain(otherwise))?;
+        let mut results =
+            self.exprs(branches.iter().map(|branch| &branch.result).chain(otherwise))?;
+        // ELSE counts first in choosing the type.
+        results.rotate_right(otherwise.iter().len());
         let value = self.one_of("CASE", results, |mut results| {
-            let otherwise = results.pop_if(|_| otherwise.is_some()).map(Box::new);
+            let otherwise = otherwise.map(|_| Box::new(results.remove(0)));
             Expr::Case(Case::new(
                 operand,
                 tests.into_iter().map(Box::new).zip(results.into_iter().map(Box::new)).collect(),

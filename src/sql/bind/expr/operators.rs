@@ -1,6 +1,5 @@
 //! Prefix and infix operators, by their symbols.
 
-use super::calls::with_any_scale;
 use super::coercion::{folded, type_beside};
 use super::comparisons::comparison;
 use super::{TypeDetail, TypedExpr, plain_arguments};
@@ -17,7 +16,7 @@ use eddyline_types::network::is_network;
 use eddyline_types::numeric::NumberType;
 use eddyline_types::range::is_range;
 use eddyline_types::sql_types::is_text;
-use eddyline_types::sql_types::{JSON, JSONB, NUMERIC, TIMETZ, is_json};
+use eddyline_types::sql_types::{JSON, JSONB, NUMERIC, TIMETZ, is_json, with_any_scale};
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{self, BinaryOperator, Expr as Sql, UnaryOperator};
 

@@ -15,26 +15,29 @@ use eddyline_types::Result;
 use std::sync::Arc;
 
 impl QueryBinder<'_> {
+    /// `references` is the number of column references before the arguments.
     pub(super) fn procedural_call(
         &mut self,
         routine: Routine,
+        args: Vec<TypedExpr>,
         syntax: &CallSyntax<'_>,
+        references: usize,
     ) -> Result<TypedExpr> {
-        let (routine, references) = (Arc::new(routine), self.level().references.len());
-        let args = self.function_arguments(&routine.function, syntax.args)?;
+        let routine = Arc::new(routine);
+        let (_, result) = routine.function.result_columns().swap_remove(0);
         if routine.definition.is_aggregate {
             let value = self.procedural_aggregate(routine, args, syntax)?;
             if syntax.over.is_none() {
                 self.level().references.truncate(references);
             }
-            return Ok(value);
+            return self.passed_as(value, &result);
         }
         syntax.check_scalar(&routine.function.name)?;
         let value = self.routine_value(routine.clone(), args);
         if matches!(routine.function.returns, FunctionReturns::Rows(_)) {
             self.elements(&routine.function.name, value)
         } else {
-            Ok(value)
+            self.passed_as(value, &result)
         }
     }
 

@@ -5,12 +5,13 @@ use super::{TypedExpr, when};
 use crate::bind::query::scope::FromItem;
 use crate::bind::query::{QueryBinder, RowOrder, RowSet, plans};
 use crate::bind::user_functions::body_of;
+use arrow::datatypes::DataType;
 use datafusion::common::JoinType;
 use datafusion::logical_expr::utils::conjunction;
 use datafusion::logical_expr::{Expr, Limit, LogicalPlan, lit};
 use eddyline_protocol::function::{FunctionDef, FunctionReturns};
 use eddyline_types::{Error, Result, SqlState};
-use sqlparser::ast::{FunctionArg, JoinConstraint};
+use sqlparser::ast::{FunctionArg, JoinConstraint, ObjectName};
 use std::sync::Arc;
 
 const MAX_CALL_DEPTH: usize = 32;
@@ -52,24 +53,6 @@ fn is_copyable(arg: &TypedExpr) -> bool {
 }
 
 impl QueryBinder<'_> {
-    pub(super) fn function_arguments(
-        &mut self,
-        function: &FunctionDef,
-        args: &[FunctionArg],
-    ) -> Result<Vec<TypedExpr>> {
-        let parameters: Vec<_> = function
-            .arguments
-            .iter()
-            .map(|a| (a.name.as_deref().unwrap_or_default(), a.default.as_deref()))
-            .collect();
-        let values = self.arguments(&function.name, args, &parameters)?;
-        values
-            .into_iter()
-            .zip(&function.arguments)
-            .map(|(value, parameter)| self.convert(value, &parameter.data_type))
-            .collect()
-    }
-
     /// The body in its own types, for arguments of the innermost level.
     pub fn function_body(
         &mut self,
@@ -95,7 +78,17 @@ impl QueryBinder<'_> {
         let ctes = std::mem::take(&mut self.ctes);
         let rows = self.query(&body);
         (self.function, self.ctes) = (caller, ctes);
-        rows
+        let rows = rows?;
+        // The columns of a body may be the fields of its result.
+        match &function.returns {
+            FunctionReturns::Value(DataType::Struct(fields))
+                if fields.len() == rows.columns.len() && fields.len() > 1 =>
+            {
+                let row = self.row(rows.items())?;
+                self.project(rows.plan, vec![(function.name.clone(), row)], rows.order)
+            }
+            _ => Ok(rows),
+        }
     }
 
     /// The result rows, with the declared names and types.
@@ -108,10 +101,7 @@ impl QueryBinder<'_> {
             .map(|condition| self.level().correlate(condition))
             .transpose()?;
         let mut rows = self.function_body(function, args)?;
-        let declared = match &function.returns {
-            FunctionReturns::Rows(columns) => columns.clone(),
-            FunctionReturns::Value(ty) => vec![(function.name.clone(), ty.clone())],
-        };
+        let declared = function.result_columns();
         if matches!(function.returns, FunctionReturns::Value(_))
             && !plans::has_at_most_one_row(&rows.plan)
         {
@@ -120,31 +110,24 @@ impl QueryBinder<'_> {
             rows.plan =
                 LogicalPlan::Limit(Limit { skip: None, fetch: Some(Box::new(lit(1i64))), input });
         }
-        if let (FunctionReturns::Value(ty), LogicalPlan::Projection(list)) =
+        if let (FunctionReturns::Value(_), LogicalPlan::Projection(list)) =
             (&function.returns, &rows.plan)
             && *list.input == plans::one_row()
         {
-            let value = self
-                .convert(
-                    TypedExpr::new(list.expr[0].clone().unalias(), rows.columns[0].ty.clone()),
-                    ty,
-                )?
-                .expr;
-            let value = TypedExpr::new(
-                condition.into_iter().fold(value, |value, condition| when(condition, value, None)),
-                ty.clone(),
-            );
+            let own = rows.columns[0].value().with_own_padding();
+            let value = TypedExpr { expr: list.expr[0].clone().unalias(), ..own };
+            let mut value = self.passed_as(value, &declared[0].1)?.with_own_padding();
+            value.expr =
+                condition.into_iter().fold(value.expr, |value, test| when(test, value, None));
             return self.project(
                 plans::one_row(),
                 vec![(function.name.clone(), value)],
                 RowOrder::default(),
             );
         }
-        let items = rows
-            .columns
-            .iter()
-            .zip(declared)
-            .map(|(column, (name, ty))| Ok((name, self.convert(column.as_written(), &ty)?)));
+        let items = rows.columns.iter().zip(declared).map(|(column, (name, of))| {
+            Ok((name, self.passed_as(column.as_written(), &of)?.with_own_padding()))
+        });
         let items = items.collect::<Result<_>>()?;
         self.project(plans::filter(rows.plan, condition)?, items, rows.order)
     }
@@ -156,7 +139,11 @@ impl QueryBinder<'_> {
         args: Vec<TypedExpr>,
     ) -> Result<RowSet> {
         let items = args.into_iter().map(|arg| {
-            Ok(("argument".to_owned(), TypedExpr::new(self.level().correlate(arg.expr)?, arg.ty)))
+            let arg = arg.into_whole().with_own_padding();
+            Ok((
+                "argument".to_owned(),
+                TypedExpr { expr: self.level().correlate(arg.expr)?, ..arg },
+            ))
         });
         let items = items.collect::<Result<_>>()?;
         let row = FromItem::named(self.project(plans::one_row(), items, RowOrder::default())?, "");
@@ -172,29 +159,36 @@ impl QueryBinder<'_> {
         self.project(joined.plan, items, order)
     }
 
-    /// A call in FROM; `None`: the function returns one value, or is not written in SQL.
+    /// The user's function of a call in FROM. With its rows, unless it returns one value, is not
+    /// written in SQL, or has an ordinality.
     pub fn function_table(
         &mut self,
-        function: &FunctionDef,
+        name: &ObjectName,
         args: &[FunctionArg],
-    ) -> Result<Option<RowSet>> {
-        let (FunctionReturns::Rows(_), None) = (&function.returns, &function.procedural) else {
-            return Ok(None);
+        is_numbered: bool,
+    ) -> Result<(Option<FunctionDef>, Option<RowSet>)> {
+        let has_rows = |of: &FunctionDef| {
+            !is_numbered
+                && matches!((&of.returns, &of.procedural), (FunctionReturns::Rows(_), None))
         };
-        self.level().clause = "arguments of a table function";
-        self.function_arguments(function, args)
-            .and_then(|args| self.function_rows(function, args))
-            .map(Some)
+        if let [only] = self.binder.overloads(name, args.len())[..]
+            && !only.function().is_some_and(has_rows)
+        {
+            return Ok((only.function().cloned(), None));
+        }
+        let clause = std::mem::replace(&mut self.level().clause, "arguments of a table function");
+        let Some((function, args)) = self.user_call(name, args)? else { return Ok((None, None)) };
+        let rows = has_rows(&function).then(|| self.function_rows(&function, args)).transpose()?;
+        self.level().clause = clause;
+        Ok((Some(function), rows))
     }
 
     pub(super) fn function_value(
         &mut self,
         function: &FunctionDef,
-        args: &[FunctionArg],
+        args: Vec<TypedExpr>,
     ) -> Result<TypedExpr> {
-        let mut rows = self
-            .function_arguments(function, args)
-            .and_then(|args| self.function_rows(function, args))?;
+        let mut rows = self.function_rows(function, args)?;
         if let FunctionReturns::Value(_) = function.returns {
             return self.inlined(&rows)?.map_or_else(|| self.scalar(rows), Ok);
         }

@@ -8,6 +8,7 @@ use arrow::datatypes::DataType;
 use datafusion::logical_expr::expr::{Exists, SetComparison, SetQuantifier};
 use datafusion::logical_expr::{Expr, LogicalPlan, lit};
 use eddyline_expr::registry;
+use eddyline_types::SqlType;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::ast::{Expr as Sql, Query};
 
@@ -55,15 +56,20 @@ impl QueryBinder<'_> {
 
     /// The expression of a query that only selects one expression.
     pub(super) fn inlined(&mut self, rows: &RowSet) -> Result<Option<TypedExpr>> {
-        let value = only_column(rows)?;
+        let value = only_column(rows)?.with_own_padding();
+        let detail = Some(value.flavor.clone())
+            .filter(|of| matches!(of, TypeDetail::Scalar(SqlType::Char(None))));
         match &rows.plan {
             LogicalPlan::Projection(list)
                 if list.expr.len() == 1 && *list.input == plans::one_row() =>
             {
-                Ok(Some(TypedExpr {
-                    expr: self.level().localize(list.expr[0].clone().unalias())?,
-                    ..value
-                }))
+                Ok(Some(
+                    TypedExpr {
+                        expr: self.level().localize(list.expr[0].clone().unalias())?,
+                        ..value
+                    }
+                    .with_detail(detail),
+                ))
             }
             _ => Ok(None),
         }

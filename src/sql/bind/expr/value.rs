@@ -74,6 +74,13 @@ impl TypedExpr {
         TypedExpr { expr, ty, flavor: TypeDetail::Plain, domain: None }
     }
 
+    /// A value as a column of a type has it.
+    pub fn of_type(expr: Expr, of: &ColumnType) -> Self {
+        let value = TypedExpr::new(expr, of.data_type.clone());
+        let detail = TypeDetail::of(&ColumnDef::of_type("", of.clone()));
+        TypedExpr { domain: of.domain.clone(), ..value.with_detail(Some(detail)) }
+    }
+
     pub fn boolean(expr: Expr) -> Self {
         TypedExpr::new(expr, DataType::Boolean)
     }

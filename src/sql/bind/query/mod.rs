@@ -40,7 +40,7 @@ use super::{Binder, output};
 use arrow::datatypes::DataType;
 use datafusion::common::Column;
 use datafusion::logical_expr::{Expr, LogicalPlan, SortExpr};
-use eddyline_types::sql_types::{PADDED_TEXT, with_elements};
+use eddyline_types::sql_types::UnmodifiedType;
 use eddyline_types::{Error, Result};
 use scope::{QueryLevel, ScopeColumn};
 use sqlparser::ast::{Query, SetExpr, Spanned};
@@ -55,7 +55,7 @@ const MAX_NAMES: usize = 1_000_000;
 pub struct StatementInference {
     /// Plan names given so far.
     pub names: usize,
-    pub parameters: Vec<Option<DataType>>,
+    pub parameters: Vec<Option<UnmodifiedType>>,
     /// Parameters that were taken for text because nothing had determined their type.
     pub guessed: Vec<usize>,
     /// Untyped parameters that were compared with a string. A later cast converts them from text.
@@ -156,15 +156,9 @@ impl Binder<'_> {
     pub fn infer<T>(
         &self,
         bind: impl Fn(&mut QueryBinder<'_>) -> Result<T>,
-    ) -> Result<(T, Vec<DataType>)> {
-        let sent = |of: &DataType| {
-            if *super::expr::leaf(of) == PADDED_TEXT {
-                with_elements(of, DataType::Utf8)
-            } else {
-                of.clone()
-            }
-        };
-        let parameters = self.types.iter().map(|of| of.as_ref().map(sent)).collect();
+    ) -> Result<(T, Vec<UnmodifiedType>)> {
+        let text = UnmodifiedType::from(DataType::Utf8);
+        let parameters = self.types.clone();
         let mut inference = StatementInference { parameters, ..StatementInference::default() };
         loop {
             let before =
@@ -173,7 +167,7 @@ impl Binder<'_> {
             let guessed = std::mem::take(&mut inference.guessed);
             let guessed_right = guessed
                 .iter()
-                .all(|at| matches!(inference.parameters[*at], None | Some(DataType::Utf8)));
+                .all(|at| inference.parameters[*at].as_ref().is_none_or(|known| *known == text));
             if guessed_right
                 && before
                     == (inference.marks_matches, inference.numbers_rows, inference.shares_volatile)
@@ -183,7 +177,7 @@ impl Binder<'_> {
                     inference
                         .parameters
                         .into_iter()
-                        .map(|known| known.unwrap_or(DataType::Utf8))
+                        .map(|known| known.unwrap_or_else(|| text.clone()))
                         .collect(),
                 ));
             }

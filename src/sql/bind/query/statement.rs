@@ -6,11 +6,12 @@ use crate::parse::token_rewrites::{KEY_ONLY, NO_KEY};
 use crate::parse::{StatementTree, parse};
 use crate::statement::{LockingClause, RowLockMode, SelectQuery};
 use crate::unnest::unnest;
-use arrow::datatypes::{DataType, Field, Schema};
+use arrow::datatypes::{Field, Schema};
 use datafusion::logical_expr::LogicalPlan;
 use eddyline_expr::bound::BoundQuery;
 use eddyline_expr::errors::from_datafusion;
 use eddyline_protocol::Catalog;
+use eddyline_types::sql_types::UnmodifiedType;
 use eddyline_types::{Error, Result};
 use sqlparser::ast::{self, Query, SetExpr, Statement};
 use std::sync::Arc;
@@ -26,7 +27,7 @@ pub struct PlannedQuery {
     /// The declared types of the output.
     pub types: Vec<eddyline_protocol::ColumnDef>,
     /// Types of the parameters.
-    pub parameters: Vec<DataType>,
+    pub parameters: Vec<UnmodifiedType>,
 }
 
 impl PlannedQuery {
@@ -63,7 +64,7 @@ impl Binder<'_> {
     pub(crate) fn planned(
         &self,
         rows: super::RowSet,
-        parameters: Vec<DataType>,
+        parameters: Vec<UnmodifiedType>,
     ) -> Result<PlannedQuery> {
         let names = rows.columns.iter().map(|column| column.name.clone()).collect();
         let types = Vec::from_iter(
@@ -111,7 +112,7 @@ pub fn bind_text(binder: &Binder<'_>, sql: &str) -> Result<SelectQuery> {
 /// Binds a user's query, with its fast path if it has one.
 pub fn bind_select(binder: &Binder<'_>, query: &Query) -> Result<SelectQuery> {
     let planned = binder.plan_query(query)?;
-    let parameters = planned.parameters.clone();
+    let parameters = UnmodifiedType::storage_of(&planned.parameters);
     let (plan, embeddings) =
         crate::bind::expr::embeddings::as_parameters(planned.plan, &parameters)?;
     let all = Vec::from_iter(
@@ -121,7 +122,7 @@ pub fn bind_select(binder: &Binder<'_>, query: &Query) -> Result<SelectQuery> {
             .chain(embeddings.iter().map(|call| call.endpoint.model_result_type())),
     );
     let planned = PlannedQuery { plan, ..planned };
-    let locking = locked_rows(binder, &parameters)?;
+    let locking = locked_rows(binder, &planned.parameters)?;
     let lookup = lookup::recognise(&planned.plan, binder.context.catalog);
     let source = if embeddings.is_empty() { &planned.nested } else { &planned.plan };
     let direct =
@@ -134,7 +135,7 @@ pub fn bind_select(binder: &Binder<'_>, query: &Query) -> Result<SelectQuery> {
 /// The rows that the statement's FOR UPDATE clauses lock.
 pub(crate) fn locked_rows(
     binder: &Binder<'_>,
-    parameters: &[DataType],
+    parameters: &[UnmodifiedType],
 ) -> Result<Vec<LockingClause>> {
     let has_rows = |query: &&Query| !matches!(query.body.as_ref(), SetExpr::Select(select) if select.from.is_empty());
     binder
@@ -167,7 +168,11 @@ fn strongest_mode(locks: &[ast::LockClause]) -> RowLockMode {
 }
 
 /// The rows that one clause locks: those of one table.
-fn locking(binder: &Binder<'_>, query: &Query, parameters: &[DataType]) -> Result<LockingClause> {
+fn locking(
+    binder: &Binder<'_>,
+    query: &Query,
+    parameters: &[UnmodifiedType],
+) -> Result<LockingClause> {
     let refused = || {
         Error::unsupported("SELECT ... FOR UPDATE is only supported on the rows of a single table")
             .with_hint("Lock the rows with a separate SELECT.")
@@ -191,7 +196,8 @@ fn locking(binder: &Binder<'_>, query: &Query, parameters: &[DataType]) -> Resul
     let relation = binder.target(name, "lock rows in")?;
     // The select list stays in front, for ORDER BY to refer to.
     select.projection.push(ast::SelectItem::Wildcard(ast::WildcardAdditionalOptions::default()));
-    let types: Vec<Option<DataType>> = parameters.iter().cloned().map(Some).collect();
+    let types = Vec::from_iter(parameters.iter().cloned().map(Some));
+    let parameters = &UnmodifiedType::storage_of(parameters);
     let inner = Binder::new(binder.parsed, &binder.context, &types, false);
     inner.bare.set(Some(relation.id));
     let mut planned = inner.plan_query(&rows).map_err(|error| match error.sqlstate().0 {

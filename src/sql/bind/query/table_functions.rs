@@ -29,25 +29,25 @@ impl QueryBinder<'_> {
     ) -> Result<FromItem> {
         let (name, call) =
             (self.binder.qualified(written)?.name, call_syntax(written.clone(), args.to_vec()));
-        let user_function = self.binder.called(written, args.len())?;
-        if user_function.is_none() && matches!(name.as_str(), "tumble" | "hop" | "session") {
+        let is_builtin = self.binder.overloads(written, args.len()).is_empty();
+        if is_builtin && matches!(name.as_str(), "tumble" | "hop" | "session") {
             refuse(&[(numbered, "WITH ORDINALITY on a time window")])?;
             return self.time_windows(&name, written, args)?.aliased(alias);
         }
-        if user_function.is_none() && name == "history" {
+        if is_builtin && name == "history" {
             refuse(&[(numbered, "WITH ORDINALITY on history()")])?;
             return self.history(written, args)?.aliased(alias);
         }
-        if user_function.is_none() && super::files::FILE_FUNCTIONS.contains(&name.as_str()) {
+        if is_builtin && super::files::FILE_FUNCTIONS.contains(&name.as_str()) {
             refuse(&[(numbered, "WITH ORDINALITY on a function that reads files")])?;
             return self.read_files(&name, args, alias);
         }
-        refuse(&[(user_function.is_none() && name == "gap_fill", "GAP_FILL")])?;
+        refuse(&[(is_builtin && name == "gap_fill", "GAP_FILL")])?;
         self.enter(&FromItem::one_row(), "functions in FROM");
-        let direct = match &user_function {
-            _ if numbered => None,
-            Some(function) => self.function_table(function, args)?,
-            None => self.provided_table(&name, &call)?,
+        let (user_function, direct) = match is_builtin {
+            true if numbered => (None, None),
+            true => (None, self.provided_table(&name, &call)?),
+            false => self.function_table(written, args, numbered)?,
         };
         let mut alias = alias.cloned();
         let mut rows = match direct {
@@ -138,11 +138,7 @@ impl QueryBinder<'_> {
         let mut items = Vec::new();
         for ast::TableAliasColumnDef { name, data_type } in columns {
             let (name, to) = (folded(&name), data_type.ok_or_else(missing)?);
-            let value = self.json_field(
-                object.clone(),
-                &name,
-                &self.binder.declared_type("", &to)?.ty.data_type,
-            )?;
+            let value = self.json_field(object.clone(), &self.binder.declared_type(&name, &to)?)?;
             items.push((name, self.cast(value, &to)?));
         }
         if items.is_empty() { Err(missing()) } else { Ok(items) }

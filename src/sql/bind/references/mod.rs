@@ -197,11 +197,17 @@ fn target<'c>(reference: &Reference, catalog: &'c Catalog) -> Option<&'c Arc<Rel
     match kind {
         ReferenceKind::Relation => catalog.find(schema, name),
         ReferenceKind::Type => catalog.find(schema, name).filter(|of| !of.columns.is_empty()),
-        ReferenceKind::Function(count) => catalog.relations.values().find(|of| {
-            let function = of.function().filter(|_| of.schema_name == *schema);
-            function.is_some_and(|function| function.name == *name && function.takes(*count))
-        }),
+        ReferenceKind::Function(_) => {
+            catalog.relations.values().find(|of| is_call_of(reference, of))
+        }
     }
+}
+
+/// A reference has no argument types, so it stands for all overloads.
+fn is_call_of(reference: &Reference, of: &Relation) -> bool {
+    let ReferenceKind::Function(count) = reference.kind else { return false };
+    let function = of.function().filter(|_| of.schema_name == reference.schema);
+    function.is_some_and(|function| function.name == reference.name && function.takes(count))
 }
 
 impl Mention {
@@ -270,7 +276,15 @@ pub fn referenced<'c>(
     catalog: &'c Catalog,
 ) -> Vec<&'c Arc<Relation>> {
     match &expr.references {
-        Some(recorded) => recorded.iter().filter_map(|one| target(one, catalog)).collect(),
+        Some(recorded) => {
+            let targets = |one: &Reference| match one.kind {
+                ReferenceKind::Function(_) => {
+                    Vec::from_iter(catalog.relations.values().filter(|of| is_call_of(one, of)))
+                }
+                _ => Vec::from_iter(target(one, catalog)),
+            };
+            recorded.iter().flat_map(targets).collect()
+        }
         None => {
             let names = resolved(expr, &of.schema_name, catalog);
             names.into_iter().filter_map(|(_, object)| object).collect()

@@ -8,7 +8,7 @@ use datafusion::logical_expr::{BinaryExpr, Expr, Operator};
 use eddyline_expr::cost::RelationStatistics;
 use eddyline_expr::direct::SubqueryTest;
 use eddyline_expr::index_terms::TermOperator;
-use eddyline_expr::ordering::without_canonical;
+use eddyline_expr::ordering::{KEY_BOUND, without_canonical};
 use eddyline_protocol::catalog::IndexDef;
 use eddyline_protocol::constraint::{IndexKey, IndexMethod, KeyPart, RowExpr};
 use eddyline_protocol::table::KeyColumn;
@@ -127,13 +127,11 @@ impl<'q> PathFinder<'_, 'q> {
             Expr::BinaryExpr(BinaryExpr { op: Or, .. }) => {
                 let terms = split_binary(condition, Or);
                 let fixed = |term: &'q Expr| split_conjunction(term).into_iter().find_map(equal);
-                // A parameter rounded to a decimal column's scale, which is NULL if it is too
-                // large. The run then falls back.
-                if let [test, Expr::IsNull(rounded)] = terms[..]
-                    && key.1.is_decimal()
-                    && is_constant(rounded)
+                // If the bound is NULL, the run falls back.
+                if let [test, Expr::IsNull(bound)] = terms[..]
+                    && matches!(&**bound, Expr::ScalarFunction(call) if call.name() == KEY_BOUND)
                 {
-                    return self.term(test, key).filter(|term| matches!(term, KeyCondition::Compared(_, value) if *value == &**rounded));
+                    return self.term(test, key);
                 }
                 // A page after a row: `a > x OR a = x AND b > y`.
                 if let Some(KeyCondition::Compared(op @ (Gt | Lt), value)) =
