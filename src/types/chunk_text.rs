@@ -331,7 +331,11 @@ mod tests {
             column!(TimestampMicrosecondArray, rng.random::<i64>() / 64),
             column!(
                 IntervalMonthDayNanoArray,
-                IntervalMonthDayNano::new(rng.random(), rng.random(), rng.random())
+                IntervalMonthDayNano::new(
+                    rng.random(),
+                    rng.random(),
+                    rng.random::<i64>() / 1000 * 1000
+                )
             ),
             Arc::new(decimals.with_precision_and_scale(38, 4).expect("the values fit")),
             Arc::new(
