@@ -197,7 +197,7 @@ impl<'a> DdlRun<'a> {
                 | DdlStep::Validate { .. }
                     if is_dry_run => {}
                 DdlStep::Create(create) => {
-                    eddyline_planner::check_overload(&self.session.catalog(), &create.relation)?;
+                    eddyline_planner::check_overload(&self.session.catalog(), create)?;
                     Box::pin(self.create(create)).await?
                 }
                 DdlStep::CreateIndex(index) => Box::pin(self.create_index(index)).await?,

@@ -40,7 +40,6 @@ pub(super) fn create(
         place.0.push(ast::ObjectNamePart::Identifier(Ident::with_quote('"', signature)));
         place
     };
-    let place = place_of(&signature(catalog, &function.name, &types));
     // Earlier releases named a `json` argument `jsonb`, and kept the scale of a number.
     let own_schema = binder.qualified(name)?.schema;
     let existing = binder
@@ -48,6 +47,10 @@ pub(super) fn create(
         .find(|(_, other)| has_types(other, &types))
         .and_then(|(found, _)| binder.relation(&place_of(&found.name)).ok());
     let schema = own_schema.as_deref().unwrap_or(DEFAULT_SCHEMA);
+    let place = match existing.as_ref().filter(|found| found.schema_name == schema) {
+        Some(found) => place_of(&found.name),
+        None => place_of(&signature(catalog, &function.name, &types)),
+    };
     let mut planned = checked(binder, &binder.resolvable(&function, schema))?;
     planned.extend(signatures::user_types(&function));
     planned.sort();

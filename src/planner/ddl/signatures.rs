@@ -10,6 +10,7 @@ use eddyline_sql::bind::types::arrow_type;
 use eddyline_sql::bind::user_functions::invalid_definition;
 use eddyline_sql::bind::{Binder, references};
 use eddyline_sql::parse::nested_types::SEPARATOR;
+use eddyline_sql::statement::CreateRelation;
 use eddyline_types::sql_types::{TypeIdentity, UnmodifiedType, legacy_storage, with_any_scale};
 use eddyline_types::{Error, ObjectId, Result, SqlState};
 use sqlparser::ast;
@@ -154,8 +155,9 @@ pub(super) fn declared_signature(
 
 /// Refuses a new function that could capture a stored call of another one: such a call has only a
 /// name and a number of arguments. As in PostgreSQL, the body of a function may change its choice.
-pub fn check_overload(catalog: &Catalog, new: &Relation) -> Result<()> {
-    let Some(function) = new.function() else { return Ok(()) };
+pub fn check_overload(catalog: &Catalog, create: &CreateRelation) -> Result<()> {
+    let new = &create.relation;
+    let Some(function) = new.function().filter(|_| !create.exists) else { return Ok(()) };
     let overlaps = |other: &FunctionDef| {
         other.name == function.name
             && (0..=other.arguments.len()).any(|count| other.takes(count) && function.takes(count))
