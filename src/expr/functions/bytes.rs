@@ -199,6 +199,7 @@ pub(super) fn all() -> Vec<Overload> {
         "gen_random_uuid"() -> Uuid { super::extensions::random_uuid() }
         "md5"(text: Text) -> Text { hex(&Md5::digest(text)) }
         "md5"(bytes: Bytea) -> Text { hex(&Md5::digest(bytes)) }
+        "eddy_crc32"(bytes: Bytea) -> Int8 { i64::from(crc32fast::hash(bytes)) }
         "sha224"(bytes: Bytea) -> Bytea { Sha224::digest(bytes).to_vec() }
         "sha256"(bytes: Bytea) -> Bytea { Sha256::digest(bytes).to_vec() }
         "sha384"(bytes: Bytea) -> Bytea { Sha384::digest(bytes).to_vec() }

@@ -17,6 +17,15 @@ fn finite(value: f64, from: f64) -> Result<f64> {
     Ok(eddyline_types::value_parse::canonical_float(value))
 }
 
+/// Its poles count as overflow.
+fn gamma(of: f64) -> Result<f64> {
+    let value = libm::tgamma(of);
+    if value == 0.0 {
+        return Err(Error::user(SqlState::NUMERIC_OUT_OF_RANGE, "value out of range: underflow"));
+    }
+    if value.is_nan() && !of.is_nan() { finite(f64::INFINITY, 0.0) } else { finite(value, of) }
+}
+
 fn within(value: f64, is_within: bool) -> Result<()> {
     if is_within || value.is_nan() {
         Ok(())
@@ -196,6 +205,8 @@ pub(super) fn all() -> Vec<Overload> {
         "abs"(a: Int8) -> Int8 { a.checked_abs().ok_or_else(|| out_of_range("bigint")) }
         "abs"(a: Float4) -> Float4 { a.abs() }
         "abs"(a: Float8) -> Float8 { a.abs() }
+        "eddy_gamma"(a: Float8) -> Float8 { gamma(a) }
+        "eddy_lgamma"(a: Float8) -> Float8 { finite(libm::lgamma(a), a) }
         "cbrt"(a: Float8) -> Float8 { a.cbrt() + 0.0 }
         "sqrt"(a: Float8) -> Float8 {
             if a < 0.0 {

@@ -201,6 +201,19 @@ fn connector_of(relation: &Relation, kind: RelationKind) -> Result<&ConnectorSpe
     })
 }
 
+/// Whether an option only tunes PostgreSQL's storage of a table.
+fn is_storage_parameter(name: &str) -> bool {
+    const OTHERS: [&str; 5] = [
+        "fillfactor",
+        "log_autovacuum_min_duration",
+        "parallel_workers",
+        "toast_tuple_target",
+        "user_catalog_table",
+    ];
+    let name = name.strip_prefix("toast.").unwrap_or(name);
+    name.starts_with("autovacuum_") || name.starts_with("vacuum_") || OTHERS.contains(&name)
+}
+
 fn configure(
     binder: &Binder<'_>,
     kind: RelationKind,
@@ -208,6 +221,14 @@ fn configure(
     changes: &BTreeMap<String, Option<String>>,
 ) -> Result<BoundStatement> {
     let relation = binder.relation(name)?;
+    let is_table = kind == RelationKind::Table && relation.kind() == kind;
+    if is_table && !changes.is_empty() && changes.keys().all(|name| is_storage_parameter(name)) {
+        binder.check_relation_owner(relation.id)?;
+        let notices =
+            changes.keys().map(|name| format!("storage parameter \"{name}\" has no effect"));
+        let statement = DdlStatement::new("ALTER TABLE", Vec::new());
+        return Ok(DdlStatement { notices: notices.collect(), ..statement }.into());
+    }
     connector_of(&relation, kind)?;
     check_secrets(
         binder,

@@ -548,8 +548,20 @@ pub fn all() -> impl Iterator<Item = &'static OptionDef> {
     others.into_iter().chain(streams).flatten()
 }
 
+/// Our name for an option that RisingWave also spells in another way.
+pub fn canonical_name(name: &str) -> &str {
+    match name {
+        "kafka.brokers" => "properties.bootstrap.server",
+        "kafka.topic" => "topic",
+        "kafka.scan.startup.mode" => "scan.startup.mode",
+        "kafka.time.offset" => "scan.startup.timestamp.millis",
+        other => other,
+    }
+}
+
 /// The declaration of an option.
 pub fn find(name: &str) -> Option<&'static OptionDef> {
+    let name = canonical_name(name);
     all().find(|option| {
         option.name == name || option.name.ends_with('.') && name.starts_with(option.name)
     })

@@ -74,7 +74,10 @@ pub(super) fn parse(
         None => name_list(c),
     };
     let (columns, kind) = if c.eat_words(&["primary", "key"]) {
-        (columns(c)?, ConstraintKind::PrimaryKey)
+        let columns = columns(c)?;
+        // Flink's only form. As there, a later row replaces the one with its key.
+        c.eat_words(&["not", "enforced"]);
+        (columns, ConstraintKind::PrimaryKey)
     } else if c.eat_words(&["unique"]) {
         let are_nulls_equal = are_nulls_equal(c);
         (

@@ -205,6 +205,10 @@ impl Dialect for PostgresDialect {
         true
     }
 
+    fn supports_window_function_null_treatment_arg(&self) -> bool {
+        true
+    }
+
     /// Lets `WITH q AS (..) FROM name` through: see [`super::traversal`].
     fn supports_from_first_insert(&self) -> bool {
         true

@@ -96,6 +96,8 @@ impl InfixOperator {
                         | Token::ShiftLeft
                         | Token::ShiftRight
                         | Token::Overlap
+                        | Token::AtArrow
+                        | Token::ArrowAt
                 );
                 let is_quantifier = ["any", "some", "all"].iter().any(|name| is_word(second, name));
                 if let Some((op, sign)) = signed_operator(first) {

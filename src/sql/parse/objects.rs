@@ -549,6 +549,7 @@ fn one_option(c: &mut TokenCursor<'_>) -> Result<BTreeMap<String, Option<String>
         name.push('.');
         name.push_str(&c.identifier()?.to_lowercase());
     }
+    let name = eddyline_protocol::connector::options::canonical_name(&name).to_owned();
     if !c.eat_words(&["to"]) {
         c.expect(&Token::Eq)?;
     }

@@ -2,6 +2,7 @@
 
 use super::TokenCursor;
 use eddyline_protocol::catalog::secret_reference;
+use eddyline_protocol::connector::options::canonical_name;
 use eddyline_types::{Error, Result, SqlState};
 use sqlparser::tokenizer::Token;
 use std::collections::BTreeMap;
@@ -32,6 +33,7 @@ pub(super) fn option_list(
             name.push('.');
             name.push_str(&c.identifier()?.to_lowercase());
         }
+        let name = canonical_name(&name).to_owned();
         let is_flag = takes_flags && (c.at(&Token::Comma) || c.at(&Token::RParen));
         if !is_flag {
             c.expect(&Token::Eq)?;

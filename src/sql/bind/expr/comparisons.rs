@@ -8,9 +8,10 @@ use eddyline_expr::let_binding::{self, is_large, must_not_be_copied};
 use eddyline_expr::operators::no_operator;
 use eddyline_expr::ordering::{self, without_canonical};
 use eddyline_expr::pg_types::NUMERIC;
+use eddyline_types::network::is_network;
 use eddyline_types::numeric::NumberType;
-use eddyline_types::sql_types::is_composite;
-use eddyline_types::sql_types::is_text;
+use eddyline_types::range::is_range;
+use eddyline_types::sql_types::{JSONB, is_composite, is_text};
 use eddyline_types::{Error, Result, SqlState, SqlType};
 use sqlparser::ast::Expr as Sql;
 
@@ -287,9 +288,13 @@ impl QueryBinder<'_> {
             left.clone(),
             TypedExpr::new(datafusion::logical_expr::ident("element"), element.clone()),
         ];
-        let to = self.comparison_type(&pair).ok().filter(|to| {
-            is_text(to) || eddyline_types::network::is_network(to) || comparison(symbol).is_some()
-        });
+        let is_defined = |of: &DataType| match symbol {
+            _ if is_text(of) || is_network(of) || comparison(symbol).is_some() => true,
+            "@>" | "<@" => *of == JSONB || is_range(of),
+            "&&" => is_range(of),
+            _ => false,
+        };
+        let to = self.comparison_type(&pair).ok().filter(is_defined);
         let to = to.ok_or_else(|| no_operator(&left.ty, symbol, element))?;
         let left = self.parameter_as(left, &to, array.flavor.identity())?;
         let declared = left.declared().or(array.declared());

@@ -108,6 +108,11 @@ impl QueryBinder<'_> {
                     None => return Ok(None),
                 }
             }
+            // A user's function of one of these names comes first, since the registry lacks them.
+            ("crc32" | "gamma" | "lgamma", [_]) => {
+                self.call(&format!("eddy_{name}"), take(args))?
+            }
+            ("mz_now", []) => self.call("now", Vec::new())?,
             ("array_join", [_, _] | [_, _, _]) => self.call("array_to_string", take(args))?,
             ("array_sort", [array]) if array.element_type().is_some() => {
                 let (labels, detail) = (array.enum_type(), array.member_detail());
